@@ -5,6 +5,7 @@
 pub mod interface;
 pub mod json;
 pub mod native_kv;
+pub mod tables;
 pub mod trial;
 pub mod wasm;
 

@@ -102,6 +102,8 @@ impl<'a> ChangeList<'a> {
                 self.within("err", |this| this.payloads(role, old_err.as_deref(), new_err.as_deref()));
             }
             (Type::Named(old), Type::Named(new)) => self.definitions(role, &old.kind, &new.kind),
+            (Type::String, Type::Timestamp | Type::Date | Type::Decimal | Type::Uuid)
+                if role == Role::Answer => {}
             _ if old == new => {}
             _ => {
                 let [old, new] = [old, new].map(|ty| shorten(&ty.to_string(), QUOTED_BYTES_MAX));
@@ -182,6 +184,7 @@ mod tests {
             ("sold-out(string), closed", "sold-out(string), blocked"),
             ("sale { total: u64 }", "sale { total: u64, tax: option<u64> }"),
             ("receipt", "invoice"),
+            ("note: option<string> }", "note: option<statehouse-date> } type statehouse-date = string;"),
         ] {
             assert_eq!(changes(&[edit]), [""; 0], "{edit:?}");
         }
@@ -195,6 +198,13 @@ mod tests {
             (("close: func();", "close: func(hour: u8);"), "close: the new `hour` is not optional"),
             (("name: string, count: u32", "name: string"), "order.items.count: it was removed"),
             (("count: u32", "count: u8"), "order.items.count: its type changed from u32 to u8"),
+            (
+                (
+                    "stock: func(name: string",
+                    "type statehouse-uuid = string; stock: func(name: statehouse-uuid",
+                ),
+                "stock.name: its type changed from string to uuid",
+            ),
             (("slow, fast", "slow"), "order.speed.fast: it was removed"),
             (("enum speed", "flags speed"), "order.speed: it changed between record, variant and flags"),
             (("total: u64, note", "note"), "order.answer.total: it was removed"),

@@ -7,9 +7,12 @@ use std::ops::Range;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use serde::de::IgnoredAny;
 
+use super::everyday::{self, DECIMAL_DIGITS_MAX};
+use super::form::{JsonField, JsonForm, JsonType};
 use super::scan::{Scanner, check_nesting, is_number};
-use super::{Case, DefinitionKind, Field, Function, Interface, QUOTED_BYTES_MAX, Type, list, quote, shorten};
+use super::{Case, Field, Function, Interface, QUOTED_BYTES_MAX, Type, list, quote, shorten};
 use crate::json::below;
 
 /// The floats that are written as strings.
@@ -20,7 +23,8 @@ impl Interface {
     /// `None` if the bytes are no valid call. Machines store the result, so the form must stay as it is.
     pub fn fingerprint(&self, command: &[u8]) -> Option<blake3::Hash> {
         let input = Scanner::new(std::str::from_utf8(command).ok()?);
-        let mut encoder = Encoder { input, output: String::new(), is_for_fingerprint: true };
+        let mut encoder =
+            Encoder { input, output: String::new(), is_for_fingerprint: true, default_bytes_left: 0 };
         encoder.input.peek().filter(|first| *first == b'{')?;
         let name = encoder.next_key(0).ok()??;
         let function = self.commands.iter().find(|function| function.name == name)?;
@@ -60,7 +64,7 @@ impl Function {
     }
 
     /// Like [`encode_arguments`](Self::encode_arguments), for pairs of a name and a word, as in a query
-    /// string. Strings, characters, base64 and cases without a value have no quotes; all else is JSON.
+    /// string. A value that is a string in JSON has no quotes; all else is JSON.
     pub fn encode_words<N: AsRef<str>, W: AsRef<str>>(
         &self,
         words: impl IntoIterator<Item = (N, W)>,
@@ -164,26 +168,74 @@ fn folded(name: &str) -> String {
 }
 
 /// Adds the quotes that a word of the type `ty` leaves out.
-fn word_as_json<'a>(ty: &Type, word: &'a str) -> Cow<'a, str> {
-    let is_bare = match ty {
-        Type::Option(inner) => return word_as_json(inner, word),
-        Type::String | Type::Char | Type::Bytes => true,
-        Type::F32 | Type::F64 => NON_FINITE.contains(&word),
-        Type::Named(definition) => {
-            matches!(definition.kind, DefinitionKind::Enum(_) | DefinitionKind::Variant(_))
-                && !word.trim_start().starts_with(['{', '"'])
-        }
+pub(crate) fn word_as_json<'a>(ty: &impl JsonType, word: &'a str) -> Cow<'a, str> {
+    let is_bare = match ty.form() {
+        JsonForm::Option(inner) => return word_as_json(inner, word),
+        JsonForm::Scalar(Type::String | Type::Char | Type::Bytes) => true,
+        JsonForm::Scalar(Type::F32 | Type::F64) => NON_FINITE.contains(&word),
+        JsonForm::Scalar(Type::Timestamp | Type::Date | Type::Decimal | Type::Uuid) => !word.starts_with('"'),
+        JsonForm::Cases(_) => !word.trim_start().starts_with(['{', '"']),
         _ => false,
     };
     if is_bare { Cow::Owned(json_string(word)) } else { Cow::Borrowed(word) }
 }
 
+/// Checks a value, and returns its canonical form, with at most `default_bytes_max` of defaults filled in.
+pub(crate) fn canonical_value(
+    ty: &impl JsonType,
+    json: &str,
+    default_bytes_max: usize,
+) -> Result<String, String> {
+    let canonical = transcode(json, |encoder| {
+        encoder.default_bytes_left = default_bytes_max;
+        encoder.value(ty)
+    });
+    canonical.map_err(Mismatch::into_message)
+}
+
+/// Splits an object into its names and the unchecked texts of their values. Refuses a repeated name.
+pub fn json_members(json: &str) -> Result<Vec<(Cow<'_, str>, &str)>, String> {
+    let mut members = Vec::new();
+    let split = transcode(json, |encoder| {
+        encoder.check_next(b'{', "an object")?;
+        while let Some(name) = encoder.next_key(members.len())? {
+            members.push((name, encoder.raw_value()?));
+        }
+        Ok(())
+    });
+    split.map_err(Mismatch::into_message)?;
+    match repeated_key(&members) {
+        Some(name) => Err(format!("duplicate member {}", quote(name))),
+        None => Ok(members),
+    }
+}
+
+/// Splits an array into the unchecked texts of its elements.
+pub fn json_elements(json: &str) -> Result<Vec<&str>, String> {
+    let mut elements = Vec::new();
+    let split = transcode(json, |encoder| {
+        encoder.check_next(b'[', "an array")?;
+        while encoder.has_next(elements.len(), b']')? {
+            elements.push(encoder.raw_value()?);
+        }
+        Ok(())
+    });
+    split.map(|_| elements).map_err(Mismatch::into_message)
+}
+
+fn repeated_key<'a, V>(entries: &'a [(Cow<'_, str>, V)]) -> Option<&'a str> {
+    let mut keys: Vec<&str> = entries.iter().map(|(key, _)| &**key).collect();
+    keys.sort_unstable();
+    keys.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0])
+}
+
 /// Runs `read`, which must consume all of `text`, and returns what it wrote.
-fn transcode(text: &str, read: impl FnOnce(&mut Encoder) -> Checked) -> Result<String, Mismatch> {
+fn transcode<'a>(text: &'a str, read: impl FnOnce(&mut Encoder<'a>) -> Checked) -> Result<String, Mismatch> {
     let mut encoder = Encoder {
         input: Scanner::new(text),
         output: String::with_capacity(text.len()),
         is_for_fingerprint: false,
+        default_bytes_left: 0,
     };
     if let Err(mismatch) = read(&mut encoder) {
         // No type is as deep as the limit, so only refused texts can exceed it.
@@ -197,7 +249,7 @@ fn transcode(text: &str, read: impl FnOnce(&mut Encoder) -> Checked) -> Result<S
 }
 
 /// A value that does not fit its type.
-struct Mismatch {
+pub(crate) struct Mismatch {
     /// Such as `items[1].name`.
     path: String,
     message: String,
@@ -213,12 +265,12 @@ impl From<String> for Mismatch {
 
 impl Mismatch {
     /// Prepends a step to the path.
-    fn inside(self, step: &str) -> Mismatch {
+    pub(crate) fn inside(self, step: &str) -> Mismatch {
         let path = if self.path.is_empty() { step.to_owned() } else { below(step, &self.path) };
         Mismatch { path, ..self }
     }
 
-    fn into_message(self) -> String {
+    pub(crate) fn into_message(self) -> String {
         if self.path.is_empty() { self.message } else { format!("{}: {}", self.path, self.message) }
     }
 }
@@ -229,29 +281,30 @@ struct Encoder<'a> {
     output: String,
     /// Whether fields and flags are sorted by name, and integers of all widths look alike.
     is_for_fingerprint: bool,
+    /// A field whose default is longer than this counts as missing.
+    default_bytes_left: usize,
 }
 
 impl<'a> Encoder<'a> {
-    fn value(&mut self, ty: &Type) -> Checked {
+    fn value(&mut self, ty: &impl JsonType) -> Checked {
         let start = self.input;
-        let first = self.input.peek();
-        let fits = match (ty, first) {
-            (Type::Option(_), _) if self.input.eat_null() => self.write("null"),
-            (Type::Option(inner), _) => return self.value(inner),
-            (Type::List(item), Some(b'[')) => self.array(|_| Some(item))?.is_some(),
-            (Type::Tuple(types), Some(b'[')) => self.array(|index| types.get(index))? == Some(types.len()),
-            (Type::Map(key, value), Some(b'{')) => return self.map(key, value),
-            (Type::Result(ok, err), Some(b'{')) => self.result(ok.as_deref(), err.as_deref())?,
-            (Type::Named(definition), _) => match (&definition.kind, first) {
-                (DefinitionKind::Record(fields), Some(b'{')) => return self.fields(fields, "field"),
-                (DefinitionKind::Flags(flags), Some(b'[')) => return self.flags(flags),
-                (DefinitionKind::Variant(cases) | DefinitionKind::Enum(cases), _) => self.case(ty, cases)?,
-                _ => false,
-            },
-            _ => match self.input.string()? {
+        let fits = match (ty.form(), self.input.peek()) {
+            (JsonForm::Option(_), _) if self.input.eat_null() => self.write("null"),
+            (JsonForm::Option(inner), _) => return self.value(inner),
+            (JsonForm::Any, _) => return self.any(),
+            (JsonForm::List(item), Some(b'[')) => self.array(|_| Some(item))?.is_some(),
+            (JsonForm::Set(item), Some(b'[')) => return self.set(item),
+            (JsonForm::Tuple(types), Some(b'[')) => self.array(|at| types.get(at))? == Some(types.len()),
+            (JsonForm::Map(key, value), Some(b'{')) => return self.map(key, value),
+            (JsonForm::Result(ok, err), Some(b'{')) => self.result(ok, err)?,
+            (JsonForm::Record(fields), Some(b'{')) => return self.fields(fields, "field"),
+            (JsonForm::Flags(flags), Some(b'[')) => return self.flags(flags),
+            (JsonForm::Cases(cases), _) => self.case(ty, cases)?,
+            (JsonForm::Scalar(ty), _) => match self.input.string()? {
                 Some(text) => self.quoted(ty, &text),
                 None => self.unquoted(ty),
             },
+            _ => false,
         };
         if fits { Ok(()) } else { Err(format!("expected {}, found {}", expected(ty), start.found()).into()) }
     }
@@ -266,6 +319,9 @@ impl<'a> Encoder<'a> {
     fn quoted(&mut self, ty: &Type, text: &str) -> bool {
         match ty {
             Type::U64 | Type::S64 if self.is_for_fingerprint => self.output.push_str(text),
+            Type::Timestamp | Type::Date | Type::Decimal | Type::Uuid => {
+                return everyday::canonical(ty, text).is_some_and(|text| self.write(&json_string(&text)));
+            }
             _ => write_string(&mut self.output, text),
         }
         match ty {
@@ -283,14 +339,17 @@ impl<'a> Encoder<'a> {
         let word = self.input.word();
         match ty {
             Type::Bool => matches!(word, "true" | "false") && self.write(word),
-            Type::U64 | Type::S64 => self.quoted(ty, word),
+            Type::U64 | Type::S64 | Type::Decimal => self.quoted(ty, word),
             Type::F32 | Type::F64 => canonical_float(ty, word).is_some_and(|text| self.write(&text)),
             _ => is_integer_of(ty, word) && self.write(word),
         }
     }
 
     /// Reads an array, and returns its length; `None` if `type_at` has no type for an element.
-    fn array<'t>(&mut self, type_at: impl Fn(usize) -> Option<&'t Type>) -> Result<Option<usize>, Mismatch> {
+    fn array<'t, T: JsonType + 't>(
+        &mut self,
+        type_at: impl Fn(usize) -> Option<&'t T>,
+    ) -> Result<Option<usize>, Mismatch> {
         self.output.push('[');
         let mut length = 0;
         while self.has_next(length, b']')? {
@@ -305,11 +364,30 @@ impl<'a> Encoder<'a> {
         Ok(Some(length))
     }
 
-    /// Reads a record or the arguments of a function. `noun` is the word for one member.
-    fn fields(&mut self, fields: &[Field], noun: &str) -> Checked {
+    fn set(&mut self, item: &impl JsonType) -> Checked {
         let start = self.output.len();
-        let mut values: Vec<(&Field, Option<Range<usize>>)> =
-            fields.iter().map(|field| (field, None)).collect();
+        self.array(|_| Some(item))?;
+        let written = self.output.split_off(start);
+        let mut elements = json_elements(&written)?;
+        elements.sort_unstable();
+        elements.dedup();
+        self.output.extend(["[", &elements.join(","), "]"]);
+        Ok(())
+    }
+
+    /// Copies any valid JSON onto one line.
+    fn any(&mut self) -> Checked {
+        let json = self.raw_value()?;
+        check_nesting(json)?;
+        serde_json::from_str::<IgnoredAny>(json).map_err(|why| format!("invalid JSON: {why}"))?;
+        self.output.extend(json.split(['\n', '\r']));
+        Ok(())
+    }
+
+    /// Reads a record or the arguments of a function. `noun` is the word for one member.
+    fn fields<F: JsonField>(&mut self, fields: &[F], noun: &str) -> Checked {
+        let start = self.output.len();
+        let mut values: Vec<(&F, Option<Range<usize>>)> = fields.iter().map(|field| (field, None)).collect();
         let mut count = 0;
         while let Some(name) = self.next_key(count)? {
             let index = find_field(fields, &name, noun)?;
@@ -317,27 +395,32 @@ impl<'a> Encoder<'a> {
                 return Err(format!("duplicate {noun} `{name}`").into());
             }
             let value_start = self.output.len() - start;
-            self.value(&fields[index].ty).map_err(|mismatch| mismatch.inside(&name))?;
+            self.value(fields[index].ty()).map_err(|mismatch| mismatch.inside(&name))?;
             values[index].1 = Some(value_start..self.output.len() - start);
             count += 1;
         }
         let written = self.output.split_off(start);
         self.output.push('{');
         if self.is_for_fingerprint {
-            values.sort_unstable_by(|a, b| a.0.name.cmp(&b.0.name));
+            values.sort_unstable_by(|a, b| a.0.name().cmp(b.0.name()));
         }
-        for (Field { name, ty, .. }, range) in values {
-            match (range.map(|range| &written[range]), ty) {
-                (None | Some("null"), Type::Option(_)) => {}
-                (None, _) => return Err(format!("missing {noun} `{name}` of type {}", type_name(ty)).into()),
-                (Some(value), _) => self.write_entry(start, name, value),
+        for (field, range) in values {
+            let (name, ty) = (field.name(), field.ty());
+            match (range.map(|range| &written[range]), field.default_json(), ty.form()) {
+                (None | Some("null"), None, JsonForm::Option(_)) | (None, None, JsonForm::Any) => {}
+                (Some(value), ..) => self.write_entry(start, name, value),
+                (None, Some(default), _) if name.len() + default.len() <= self.default_bytes_left => {
+                    self.default_bytes_left -= name.len() + default.len();
+                    self.write_entry(start, name, default);
+                }
+                (None, ..) => return Err(format!("missing {noun} `{name}` of type {}", type_name(ty)).into()),
             }
         }
         self.output.push('}');
         Ok(())
     }
 
-    fn map(&mut self, key_type: &Type, value_type: &Type) -> Checked {
+    fn map<T: JsonType>(&mut self, key_type: &Type, value_type: &T) -> Checked {
         let start = self.output.len();
         let mut entries: Vec<(Cow<str>, Range<usize>)> = Vec::new();
         let shown = |key: &str| format!("{:?}", &key[..key.floor_char_boundary(QUOTED_BYTES_MAX)]);
@@ -351,9 +434,11 @@ impl<'a> Encoder<'a> {
             self.value(value_type).map_err(|mismatch| mismatch.inside(&format!("[{}]", shown(&key))))?;
             entries.push((key, value_start..self.output.len() - start));
         }
-        entries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-        if let Some(pair) = entries.windows(2).find(|pair| pair[0].0 == pair[1].0) {
-            return Err(format!("duplicate key {}", shown(&pair[0].0)).into());
+        if !T::KEEPS_ORDER {
+            entries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        }
+        if let Some(key) = repeated_key(&entries) {
+            return Err(format!("duplicate key {}", shown(key)).into());
         }
         let written = self.output.split_off(start);
         self.output.push('{');
@@ -373,7 +458,7 @@ impl<'a> Encoder<'a> {
         self.output.extend([":", value]);
     }
 
-    fn flags(&mut self, flags: &[Case]) -> Checked {
+    fn flags<T>(&mut self, flags: &[Case<T>]) -> Checked {
         let (mut are_set, mut count) = (vec![false; flags.len()], 0);
         while self.has_next(count, b']')? {
             let found = self.input;
@@ -390,7 +475,7 @@ impl<'a> Encoder<'a> {
             count += 1;
         }
         let set = flags.iter().zip(are_set).filter(|(_, is_set)| *is_set);
-        let mut set: Vec<String> = set.map(|(flag, _)| format!("\"{}\"", flag.name)).collect();
+        let mut set: Vec<String> = set.map(|(flag, _)| json_string(&flag.name)).collect();
         if self.is_for_fingerprint {
             set.sort_unstable();
         }
@@ -399,28 +484,29 @@ impl<'a> Encoder<'a> {
     }
 
     /// Reads a case of the variant or enum `ty`. Returns whether it has the form of one.
-    fn case(&mut self, ty: &Type, cases: &[Case]) -> Result<bool, Mismatch> {
+    fn case<T: JsonType>(&mut self, ty: &T, cases: &[Case<T>]) -> Result<bool, Mismatch> {
         let has_value = self.input.peek() == Some(b'{');
         let name = if has_value { self.next_key(0)? } else { self.input.string()? };
         let Some(name) = name else { return Ok(false) };
         let Some(case) = cases.iter().find(|case| case.name == name) else {
-            return Err(
-                format!("unknown case {} of {ty} (cases: {})", quote(&name), case_names(cases)).into()
-            );
+            let (name, ty) = (quote(&name), ty.name());
+            return Err(format!("unknown case {name} of {ty} (cases: {})", case_names(cases)).into());
         };
         match (&case.ty, has_value) {
             (Some(value), true) => self.only_entry(&name, Some(value)),
-            (None, false) => Ok(self.write(&format!("\"{name}\""))),
+            (None, false) => Ok(self.write(&json_string(&name))),
             (Some(value), false) => {
-                let value = type_name(value);
+                let (ty, value) = (ty.name(), type_name(value));
                 Err(format!("the case `{name}` of {ty} needs a value: write {{\"{name}\":<{value}>}}").into())
             }
-            (None, true) => Err(format!("the case `{name}` of {ty} has no value: write \"{name}\"").into()),
+            (None, true) => {
+                Err(format!("the case `{name}` of {} has no value: write \"{name}\"", ty.name()).into())
+            }
         }
     }
 
     /// Reads an inner result. Returns whether it has the form of one.
-    fn result(&mut self, ok: Option<&Type>, err: Option<&Type>) -> Result<bool, Mismatch> {
+    fn result<T: JsonType>(&mut self, ok: Option<&T>, err: Option<&T>) -> Result<bool, Mismatch> {
         match self.next_key(0)?.as_deref() {
             Some("ok") => self.only_entry("ok", ok),
             Some("err") => self.only_entry("err", err),
@@ -429,8 +515,10 @@ impl<'a> Encoder<'a> {
     }
 
     /// Reads the value of the key `name`, `null` if it has no type. Returns whether the object ends there.
-    fn only_entry(&mut self, name: &str, ty: Option<&Type>) -> Result<bool, Mismatch> {
-        self.output.extend(["{\"", name, "\":"]);
+    fn only_entry(&mut self, name: &str, ty: Option<&impl JsonType>) -> Result<bool, Mismatch> {
+        self.output.push('{');
+        write_string(&mut self.output, name);
+        self.output.push(':');
         match ty {
             Some(ty) => self.value(ty).map_err(|mismatch| mismatch.inside(name))?,
             None if self.input.eat_null() => self.output.push_str("null"),
@@ -468,52 +556,70 @@ impl<'a> Encoder<'a> {
         if self.input.eat(b':') { Ok(Some(key)) } else { Err(self.syntax_error("`:`")) }
     }
 
+    fn check_next(&mut self, mark: u8, expected: &str) -> Checked {
+        if self.input.peek() != Some(mark) {
+            return Err(format!("expected {expected}, found {}", self.input.found()).into());
+        }
+        Ok(())
+    }
+
+    fn raw_value(&mut self) -> Result<&'a str, Mismatch> {
+        self.input.raw_value().ok_or_else(|| self.syntax_error("a value"))
+    }
+
     fn syntax_error(&self, expected: &str) -> Mismatch {
         format!("invalid JSON: expected {expected}, found {}", self.input.found()).into()
     }
 }
 
-fn find_field(fields: &[Field], name: &str, noun: &str) -> Result<usize, String> {
-    let index = fields.iter().position(|field| field.name == name);
+fn find_field(fields: &[impl JsonField], name: &str, noun: &str) -> Result<usize, String> {
+    let renamed = || fields.iter().position(|field| field.former_names().iter().any(|former| former == name));
+    let index = fields.iter().position(|field| field.name() == name).or_else(renamed);
     index.ok_or_else(|| format!("unknown {noun} {} ({noun}s: {})", quote(name), names(fields)))
 }
 
-fn names(fields: &[Field]) -> String {
-    list(fields.iter().map(|field| &field.name))
+fn names(fields: &[impl JsonField]) -> String {
+    list(fields.iter().map(JsonField::name))
 }
 
-fn case_names(cases: &[Case]) -> String {
+fn case_names<T>(cases: &[Case<T>]) -> String {
     list(cases.iter().map(|case| &case.name))
 }
 
-fn type_name(ty: &Type) -> String {
-    shorten(&ty.to_string(), QUOTED_BYTES_MAX)
+fn type_name(ty: &impl JsonType) -> String {
+    shorten(&ty.name(), QUOTED_BYTES_MAX)
 }
 
 /// Describes a type and its JSON for a message.
-fn expected(ty: &Type) -> String {
-    let form = match ty {
+fn expected(ty: &impl JsonType) -> String {
+    let form = match ty.form() {
+        JsonForm::Scalar(scalar) => expected_scalar(scalar),
+        JsonForm::List(_) | JsonForm::Set(_) => Some("an array".into()),
+        JsonForm::Tuple(types) => Some(format!("an array of length {}", types.len())),
+        JsonForm::Map(..) => Some("an object".into()),
+        JsonForm::Result(..) => Some("an object with either `ok` or `err`".into()),
+        JsonForm::Record(fields) => Some(format!("an object; fields: {}", names(fields))),
+        JsonForm::Flags(flags) => Some(format!("an array; flags: {}", case_names(flags))),
+        JsonForm::Cases(cases) => Some(format!("one of {}", case_names(cases))),
+        JsonForm::Option(_) | JsonForm::Any => None,
+    };
+    type_name(ty) + &form.map(|form| format!(" ({form})")).unwrap_or_default()
+}
+
+fn expected_scalar(ty: &Type) -> Option<String> {
+    Some(match ty {
         Type::Bool => "true or false".into(),
         Type::F32 | Type::F64 => r#"a number in its range, "NaN", "Infinity" or "-Infinity""#.into(),
         Type::Char => "a string of one character".into(),
         Type::Bytes => "a string of base64 with padding".into(),
-        Type::List(_) => "an array".into(),
-        Type::Tuple(types) => format!("an array of length {}", types.len()),
-        Type::Map(..) => "an object".into(),
-        Type::Result(..) => "an object with either `ok` or `err`".into(),
-        Type::Named(definition) => match &definition.kind {
-            DefinitionKind::Record(fields) => format!("an object; fields: {}", names(fields)),
-            DefinitionKind::Flags(flags) => format!("an array; flags: {}", case_names(flags)),
-            DefinitionKind::Variant(cases) | DefinitionKind::Enum(cases) => {
-                format!("one of {}", case_names(cases))
-            }
-        },
-        _ => match ty.integer_range() {
-            Some(range) => format!("an integer from {} to {}", range.start(), range.end()),
-            None => return type_name(ty),
-        },
-    };
-    format!("{} ({form})", type_name(ty))
+        Type::Timestamp => r#"such as "2027-01-31T10:00:00Z", or with an offset such as +01:00"#.into(),
+        Type::Date => r#"year, month and day, such as "2027-01-31""#.into(),
+        Type::Decimal => format!(r#"such as "-12.50", with at most {DECIMAL_DIGITS_MAX} digits"#),
+        Type::Uuid => "hexadecimal digits in groups of 8-4-4-4-12".into(),
+        _ => {
+            ty.integer_range().map(|range| format!("an integer from {} to {}", range.start(), range.end()))?
+        }
+    })
 }
 
 /// Whether `text` is the canonical decimal form of a value of the integer type `ty`.
@@ -555,7 +661,8 @@ fn canonical_float(ty: &Type, word: &str) -> Option<String> {
     })
 }
 
-pub(super) fn json_string(text: &str) -> String {
+/// Returns the canonical JSON of a string.
+pub fn json_string(text: &str) -> String {
     let mut json = String::new();
     write_string(&mut json, text);
     json

@@ -9,16 +9,18 @@
 //! - `parse`: reads and checks WIT; `print`: writes it; `summary`: describes an interface as JSON
 //! - `section`: the custom section that carries an interface in a component
 //! - `encode`: checks JSON against types, and writes its canonical form; `scan`: the tokens of JSON
+//! - `form`: the view of a type that `encode` needs; `everyday`: timestamps, dates, decimals and UUIDs
 //! - `sample`: generates arguments; `compare`: finds the changes that break clients
-//! - `row_key`: shows the keys of tables; `migrations`: reads the progress of their conversion
+//! - `migrations`: reads the progress of the conversion of tables
 
 mod compare;
 mod encode;
+pub(crate) mod everyday;
+pub(crate) mod form;
 pub mod migrations;
 mod model;
 mod parse;
 mod print;
-mod row_key;
 mod sample;
 mod scan;
 pub mod section;
@@ -27,9 +29,9 @@ mod summary;
 mod tests;
 
 pub use self::compare::breaking_changes;
+pub(crate) use self::encode::{Mismatch, canonical_value, word_as_json};
+pub use self::encode::{json_elements, json_members, json_string};
 pub use self::model::{Case, Definition, DefinitionKind, Field, Function, FunctionKind, Interface, Type};
-pub(crate) use self::row_key::row_key_parts;
-pub use self::row_key::row_key_text;
 pub use self::sample::Sampler;
 
 /// The query that a guest library answers with the WIT of its machine.
@@ -48,7 +50,7 @@ const LISTED_MAX: usize = 30;
 const QUOTED_BYTES_MAX: usize = 100;
 
 /// Shortens text from outside for a message, and escapes its control characters.
-fn shorten(text: &str, bytes_max: usize) -> String {
+pub(crate) fn shorten(text: &str, bytes_max: usize) -> String {
     let mut short = String::new();
     for c in text[..text.floor_char_boundary(bytes_max)].chars() {
         if c.is_control() { short.extend(c.escape_default()) } else { short.push(c) }
@@ -60,13 +62,13 @@ fn shorten(text: &str, bytes_max: usize) -> String {
 }
 
 /// Shortens a name from outside for a message, and puts it in backticks.
-fn quote(name: &str) -> String {
+pub(crate) fn quote(name: &str) -> String {
     format!("`{}`", shorten(name, QUOTED_BYTES_MAX))
 }
 
 /// Lists names for a message.
-fn list<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
-    let names: Vec<&str> = names.into_iter().map(String::as_str).collect();
+pub(crate) fn list(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    let names: Vec<String> = names.into_iter().map(|name| shorten(name.as_ref(), QUOTED_BYTES_MAX)).collect();
     match names.len() {
         0 => "none".into(),
         1..=LISTED_MAX => names.join(", "),

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::{list, quote};
+use super::{everyday, list, quote};
 
 /// The interface of a typed machine. All names are as in WIT, without `%`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,6 +28,21 @@ impl Interface {
     pub fn functions(&self) -> impl Iterator<Item = (FunctionKind, &Function)> {
         let commands = self.commands.iter().map(|function| (FunctionKind::Command, function));
         commands.chain(self.queries.iter().map(|function| (FunctionKind::Query, function)))
+    }
+
+    /// Whether a function or a named type contains `wanted`.
+    pub fn uses(&self, wanted: &Type) -> bool {
+        fn contains(ty: &Type, wanted: &Type) -> bool {
+            ty == wanted || ty.arguments().into_iter().any(|inner| contains(inner, wanted))
+        }
+        let functions = self.commands.iter().chain(&self.queries).chain(&self.init).chain(&self.upgrade);
+        let members = self.types.iter().flat_map(|definition| definition.types());
+        functions.flat_map(Function::types).chain(members).any(|ty| contains(ty, wanted))
+    }
+
+    /// Returns the aliases of the everyday types that the interface uses.
+    pub(super) fn aliases(&self) -> Vec<&'static str> {
+        everyday::ALIASES.iter().filter(|(_, ty)| self.uses(ty)).map(|(name, _)| *name).collect()
     }
 
     /// Finds a command or query. The error lists those that exist.
@@ -90,6 +105,11 @@ pub enum Type {
     String,
     /// `list<u8>`.
     Bytes,
+    /// An instant, in microseconds. Like the next three, it is an alias of `string` in WIT.
+    Timestamp,
+    Date,
+    Decimal,
+    Uuid,
     List(Box<Type>),
     Option(Box<Type>),
     Tuple(Vec<Type>),
@@ -129,10 +149,11 @@ impl Type {
         }
     }
 
-    /// Appends the named types that occur in this type's WIT to `names`.
+    /// Appends the named types and aliases that occur in this type's WIT to `names`.
     pub(super) fn collect_names<'a>(&'a self, names: &mut Vec<&'a str>) {
         match self {
             Type::Named(definition) => names.push(&definition.name),
+            Type::Timestamp | Type::Date | Type::Decimal | Type::Uuid => names.extend(everyday::alias(self)),
             _ => self.arguments().into_iter().for_each(|inner| inner.collect_names(names)),
         }
     }
@@ -176,8 +197,8 @@ pub struct Field {
 
 /// A case of a variant or enum, or a flag.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Case {
+pub struct Case<T = Type> {
     pub name: String,
     pub docs: String,
-    pub ty: Option<Type>,
+    pub ty: Option<T>,
 }

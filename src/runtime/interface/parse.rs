@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use wit_parser::{self as wit, Span, TypeDefKind, TypeId, UnresolvedPackage};
 
-use super::{Case, Definition, DefinitionKind, Field, Function, Interface, Type, quote, shorten};
+use super::{Case, Definition, DefinitionKind, Field, Function, Interface, Type, everyday, quote, shorten};
 
 /// Maximum size of an interface's text, both as given and as stored in a component.
 pub(super) const TEXT_BYTES_MAX: usize = 256 << 10;
@@ -87,6 +87,10 @@ fn read(text: &str) -> Result<Interface, Flaw> {
         return Err(flaw(world.span, message));
     }
     let interface = Converter::new(package).interface()?;
+    let aliases = interface.aliases();
+    if let Some(clash) = interface.types.iter().find(|ty| aliases.contains(&&*ty.name.to_lowercase())) {
+        return Err(flaw(Span::default(), format!("two types are called `{}`: rename one", clash.name)));
+    }
     if interface.to_stored_wit().len() > TEXT_BYTES_MAX {
         return Err(flaw(Span::default(), too_long_when_stored()));
     }
@@ -185,7 +189,7 @@ struct Extent {
 /// Converts a parsed package into the model.
 struct Converter<'a> {
     package: &'a UnresolvedPackage,
-    /// The final target of each alias.
+    /// The final target of each alias, except those of the everyday types.
     targets: HashMap<TypeId, wit::Type>,
     definitions: HashMap<TypeId, (Arc<Definition>, Extent)>,
     /// A lower bound for the length of the types converted so far, as WIT. Aliases can multiply it.
@@ -244,7 +248,9 @@ impl<'a> Converter<'a> {
     fn named_types(&mut self) -> Result<Vec<Arc<Definition>>, Flaw> {
         let (mut types, mut names) = (Vec::new(), HashSet::new());
         for (id, source) in self.package.types.iter() {
-            if let TypeDefKind::Type(target) = source.kind {
+            if let TypeDefKind::Type(target) = source.kind
+                && everyday_type(source).is_none()
+            {
                 self.targets.insert(id, self.target(target));
             }
             let Some(name) = &source.name else { continue };
@@ -375,7 +381,10 @@ impl<'a> Converter<'a> {
                     self.count(extent, definition.name.len() - 1)?;
                     Type::Named(definition)
                 }
-                None => self.convert_unnamed(&self.package.types[id].kind, depth)?,
+                None => match everyday_type(&self.package.types[id]) {
+                    Some(ty) => ty.clone(),
+                    None => self.convert_unnamed(&self.package.types[id].kind, depth)?,
+                },
             },
         })
     }
@@ -439,6 +448,12 @@ impl<'a> Converter<'a> {
             Ok(())
         }
     }
+}
+
+/// Recognizes a declaration such as `type statehouse-date = string;`.
+fn everyday_type(source: &wit::TypeDef) -> Option<&'static Type> {
+    let (_, ty) = everyday::ALIASES.iter().find(|(name, _)| source.name.as_deref() == Some(*name))?;
+    matches!(source.kind, TypeDefKind::Type(wit::Type::String)).then_some(ty)
 }
 
 /// Adds a function that is declared in the WIT interface `owner`.

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 
-use super::{Case, Definition, DefinitionKind, Function, Interface, Type};
+use super::{Case, Definition, DefinitionKind, Function, Interface, Type, everyday};
 
 /// The words that need `%` to be names, separated by spaces.
 const KEYWORDS: &str = "as async bool borrow char constructor enum error-context export f32 f64 flags from \
@@ -47,6 +47,8 @@ impl fmt::Display for Function {
 #[derive(Default)]
 struct Printer {
     escapes_all: bool,
+    /// Whether the everyday types are written as their aliases, which a whole package declares.
+    has_aliases: bool,
     /// The local names of types whose own name belongs to a function of the current WIT interface.
     renamed: HashMap<String, String>,
 }
@@ -65,7 +67,11 @@ impl Printer {
         let is_separate = interface.has_separate_event();
         let is_in_events = |name: &str| is_separate && name == "event";
         let types = interface.types.iter().filter(|definition| !is_in_events(&definition.name));
-        add("types", types.map(|definition| self.definition(definition)).collect::<Vec<_>>().join("\n"));
+        self.has_aliases = true;
+        let declare = |alias: &str| format!("  type {} = string;\n", self.name(alias));
+        let aliases = interface.aliases().into_iter().map(declare).reduce(|lines, line| lines + &line);
+        let definitions = types.map(|definition| self.definition(definition));
+        add("types", aliases.into_iter().chain(definitions).collect::<Vec<_>>().join("\n"));
         let groups: [(&str, Vec<&Function>); 3] = [
             ("commands", interface.commands.iter().collect()),
             ("queries", interface.queries.iter().collect()),
@@ -152,6 +158,9 @@ impl Printer {
     }
 
     fn ty(&self, ty: &Type) -> String {
+        if let Some(alias) = everyday::alias(ty).filter(|_| self.has_aliases) {
+            return self.name(self.renamed.get(alias).map_or(alias, String::as_str));
+        }
         let generic = |name: &str| {
             let arguments: Vec<String> = ty.arguments().into_iter().map(|inner| self.ty(inner)).collect();
             format!("{name}<{}>", arguments.join(", "))
@@ -171,6 +180,10 @@ impl Printer {
             Type::Char => "char".into(),
             Type::String => "string".into(),
             Type::Bytes => "list<u8>".into(),
+            Type::Timestamp => "timestamp".into(),
+            Type::Date => "date".into(),
+            Type::Decimal => "decimal".into(),
+            Type::Uuid => "uuid".into(),
             Type::List(_) => generic("list"),
             Type::Option(_) => generic("option"),
             Type::Tuple(_) => generic("tuple"),

@@ -18,6 +18,12 @@ const STRINGS: [&str; 4] = ["a", "b", "c", "d"];
 const EXTREME_STRINGS: [&str; 5] = ["", " ", "a\0", "\"\\\n", "Grüße, 世界 😀"];
 const FLOATS: [&str; 5] = ["0", "1", "0.1", "2.5", "-7"];
 const EXTREME_FLOATS: [&str; 6] = ["-0.0", "1e-40", "3e+38", "\"NaN\"", "\"Infinity\"", "\"-Infinity\""];
+const DATES: [&str; 4] = ["2024-02-29", "2026-01-01", "2030-06-15", "2099-12-31"];
+const EXTREME_DATES: [&str; 3] = ["0001-01-01", "1969-12-31", "9999-12-31"];
+const CLOCKS: [&str; 3] = ["00:00:00", "12:30:00.250", "23:59:59.999999"];
+const DECIMALS: [&str; 5] = ["1", "2.5", "2.50", "19.99", "100"];
+/// These fit the decimal types of all languages.
+const EXTREME_DECIMALS: [&str; 4] = ["0", "-0.01", "0.000000000000000001", "99999999999999999999.99"];
 
 /// Generates JSON that fits a type.
 pub struct Sampler<R> {
@@ -63,6 +69,12 @@ impl<R: FnMut(usize) -> usize> Sampler<R> {
             Type::String if is_extreme => json_string(self.choose::<&str>(&EXTREME_STRINGS)),
             Type::Char | Type::String => json_string(self.choose::<&str>(&STRINGS)),
             Type::Bytes => json_string(self.choose::<&str>(&["", "YQ==", "Yg==", "AP8="])),
+            Type::Timestamp => format!("\"{}T{}Z\"", self.date(is_extreme), self.choose(&CLOCKS)),
+            Type::Date => json_string(self.date(is_extreme)),
+            Type::Decimal if is_extreme => json_string(self.choose::<&str>(&EXTREME_DECIMALS)),
+            Type::Decimal => json_string(self.choose::<&str>(&DECIMALS)),
+            Type::Uuid if is_extreme => json_string("ffffffff-ffff-ffff-ffff-ffffffffffff"),
+            Type::Uuid => format!("\"00000000-0000-4000-8000-00000000000{}\"", self.choose(&STRINGS)),
             Type::Option(_) if length == 0 => "null".into(),
             Type::Option(inner) => self.value(inner),
             Type::List(item) => array((0..length).map(|_| self.value(item))),
@@ -88,6 +100,11 @@ impl<R: FnMut(usize) -> usize> Sampler<R> {
             Type::U64 | Type::S64 => json_string(&self.integer(ty, is_extreme).to_string()),
             _ => self.integer(ty, is_extreme).to_string(),
         }
+    }
+
+    fn date(&mut self, is_extreme: bool) -> &'static str {
+        let dates: &[&str] = if is_extreme { &EXTREME_DATES } else { &DATES };
+        dates[(self.below)(dates.len())]
     }
 
     fn integer(&mut self, ty: &Type, is_extreme: bool) -> i128 {

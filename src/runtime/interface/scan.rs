@@ -73,16 +73,25 @@ impl<'a> Scanner<'a> {
         })
     }
 
+    /// Consumes a value without checking its content. `None` if none is next, or it has no end.
+    pub(super) fn raw_value(&mut self) -> Option<&'a str> {
+        let length = match self.peek()? {
+            b'"' => string_length(self.rest.as_bytes())?,
+            b'[' | b'{' => depths(self.rest).find(|(_, depth)| *depth == 0)?.0,
+            _ => return Some(self.word()).filter(|word| !word.is_empty()),
+        };
+        let (value, rest) = self.rest.split_at(length);
+        self.rest = rest;
+        Some(value)
+    }
+
     /// Describes the next value for a message.
     pub(super) fn found(mut self) -> String {
-        let Some(first) = self.peek() else { return "the end of the text".into() };
-        let length = match first {
-            b'"' => string_length(self.rest.as_bytes()),
-            b'[' | b'{' => depths(self.rest).find(|(_, depth)| *depth == 0).map(|(end, _)| end),
-            b',' | b':' | b']' | b'}' => return format!("`{}`", char::from(first)),
-            _ => Some({ self }.word().len()).filter(|length| *length > 0),
-        };
-        shorten(&self.rest[..length.unwrap_or(self.rest.len())], QUOTED_BYTES_MAX)
+        match self.peek() {
+            None => "the end of the text".into(),
+            Some(mark @ (b',' | b':' | b']' | b'}')) => format!("`{}`", char::from(mark)),
+            Some(_) => shorten(self.raw_value().unwrap_or(self.rest), QUOTED_BYTES_MAX),
+        }
     }
 }
 

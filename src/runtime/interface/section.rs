@@ -10,7 +10,7 @@ use wasm_encoder::{ComponentSection, CustomSection};
 use super::Interface;
 
 /// The name of the section.
-const NAME: &str = "statehouse:interface";
+pub(crate) const NAME: &str = "statehouse:interface";
 
 /// The length of the magic number and the version, which precede the sections.
 const HEADER_BYTES: usize = 8;
@@ -23,7 +23,17 @@ const CUSTOM: u8 = 0;
 
 /// Reads the interface of a component. `None` if it has none.
 pub fn read(component: &[u8]) -> Result<Option<Interface>, String> {
-    let mut sections = interface_sections(component);
+    read_text(component, NAME, "WIT")?.map(Interface::parse).transpose()
+}
+
+/// Reads the custom section `name`, which holds text in `format`.
+pub(crate) fn read_text<'a>(
+    component: &'a [u8],
+    name: &str,
+    format: &str,
+) -> Result<Option<&'a str>, String> {
+    let names = [name];
+    let mut sections = sections_called(component, &names);
     let Some((_, content)) = sections.next() else { return Ok(None) };
     if component.get(4..HEADER_BYTES) == Some(CORE_VERSION) {
         return Err("it is in a core module, but only a component can have it".into());
@@ -32,20 +42,25 @@ pub fn read(component: &[u8]) -> Result<Option<Interface>, String> {
         return Err("there is more than one".into());
     }
     let text = std::str::from_utf8(content).ok().filter(|text| !text.starts_with('\0'));
-    Interface::parse(text.ok_or("it must hold WIT as text in UTF-8")?).map(Some)
+    text.map(Some).ok_or_else(|| format!("it must hold {format} as text in UTF-8"))
 }
 
 /// Returns the component with `interface` instead of any that it has.
 pub fn write(component: &[u8], interface: &Interface) -> Vec<u8> {
-    let mut written = remove(component).into_owned();
-    append(&mut written, interface.to_stored_wit().as_bytes());
+    write_text(component, NAME, &interface.to_stored_wit())
+}
+
+/// Returns the component with `text` as its only custom section `name`.
+pub(crate) fn write_text(component: &[u8], name: &str, text: &str) -> Vec<u8> {
+    let mut written = remove(component, &[name]).into_owned();
+    append(&mut written, name, text.as_bytes());
     written
 }
 
-/// Returns the component without its interface.
-pub fn remove(component: &[u8]) -> Cow<'_, [u8]> {
+/// Returns the component without the custom sections of these names.
+pub(crate) fn remove<'a>(component: &'a [u8], names: &[&str]) -> Cow<'a, [u8]> {
     let (mut kept, mut copied) = (Vec::new(), 0);
-    for (range, _) in interface_sections(component) {
+    for (range, _) in sections_called(component, names) {
         kept.extend_from_slice(&component[copied..range.start]);
         copied = range.end;
     }
@@ -56,14 +71,17 @@ pub fn remove(component: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(kept)
 }
 
-/// Appends the section, without checking its content.
-pub(super) fn append(component: &mut Vec<u8>, content: &[u8]) {
-    CustomSection { name: NAME.into(), data: content.into() }.append_to_component(component);
+/// Appends a section, without checking its content.
+pub(super) fn append(component: &mut Vec<u8>, name: &str, content: &[u8]) {
+    CustomSection { name: name.into(), data: content.into() }.append_to_component(component);
 }
 
-/// Returns the position and content of each section called [`NAME`]. Stops at a malformed section, which
-/// validation reports.
-fn interface_sections(component: &[u8]) -> impl Iterator<Item = (Range<usize>, &[u8])> {
+/// Returns the position and content of each section with one of these names. Stops at a malformed section,
+/// which validation reports.
+fn sections_called<'a>(
+    component: &'a [u8],
+    names: &[&str],
+) -> impl Iterator<Item = (Range<usize>, &'a [u8])> {
     let mut start = HEADER_BYTES;
     std::iter::from_fn(move || {
         loop {
@@ -73,7 +91,7 @@ fn interface_sections(component: &[u8]) -> impl Iterator<Item = (Range<usize>, &
             start = range.end;
             if *id == CUSTOM
                 && let Some((name, content)) = split_sized(body)
-                && name == NAME.as_bytes()
+                && names.iter().any(|wanted| name == wanted.as_bytes())
             {
                 return Some((range, content));
             }

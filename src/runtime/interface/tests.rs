@@ -76,6 +76,19 @@ fn the_model_has_the_functions_hooks_event_and_comments() {
 }
 
 #[test]
+fn only_the_reserved_aliases_of_string_are_everyday_types() {
+    let types = "interface types { type statehouse-date = string; type day = statehouse-date; \
+        type uuid = string; type statehouse-decimal = u8; }";
+    let queries = "interface queries { use types.{day, uuid, statehouse-decimal}; \
+        statehouse-date: func(a: list<day>, b: uuid, c: statehouse-decimal); }";
+    let interface = parse(&format!("{types} {queries}")).unwrap();
+    assert_eq!(interface.queries[0].to_string(), "statehouse-date: func(a: list<date>, b: string, c: u8)");
+    assert_survives_printing(&interface);
+    let clash = parse(&format!("{types} {queries} interface hooks {{ record statehouse-date {{}} }}"));
+    assert_eq!(clash.unwrap_err(), "two types are called `statehouse-date`: rename one");
+}
+
+#[test]
 fn interfaces_survive_printing() {
     assert_survives_printing(&Interface::parse(ECHO).unwrap());
     assert_survives_printing(&Interface::parse("package %use:%world@1.2.3-rc.1;").unwrap());
@@ -250,7 +263,7 @@ fn a_component_carries_one_interface() {
     for length in 0..typed.len() {
         assert_eq!(section::read(&typed[..length]), Ok(None));
     }
-    section::append(&mut typed, ECHO.as_bytes());
+    section::append(&mut typed, section::NAME, ECHO.as_bytes());
     assert_eq!(section::read(&typed), Err("there is more than one".into()));
 }
 

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{assert_survives_printing, command};
-use crate::interface::{Function, Interface, Sampler};
+use crate::interface::{Function, Interface, Sampler, everyday};
 use crate::trial::check::Rng;
 
 const SEEDS: u64 = 200;
@@ -36,6 +36,7 @@ impl Random {
             8 => format!("map<{1}, {0}>", inner(), KEYS[self.below(KEYS.len())]),
             2 if defined > 0 => format!("t{}", self.below(defined)),
             1 => ["bool", "f32", "f64", "char", "list<u8>", "result"][self.below(6)].into(),
+            0 if self.below(3) == 0 => everyday::ALIASES[self.below(4)].0.into(),
             _ => KEYS[self.below(KEYS.len())].into(),
         }
     }
@@ -48,6 +49,10 @@ impl Random {
 
     fn wit(&mut self) -> String {
         let (mut types, mut imports, mut functions) = (String::new(), String::new(), String::new());
+        for (alias, _) in &everyday::ALIASES {
+            types += &format!("type {alias} = string;");
+            imports += &format!("use types.{{{alias}}};");
+        }
         for (index, name) in NAMES.iter().enumerate() {
             let (keyword, members) = match self.below(6) {
                 0 => ("enum", self.members(|_| String::new())),

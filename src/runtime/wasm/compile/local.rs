@@ -3,7 +3,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::{CodeCache, CompileError, Compiler};
-use crate::interface::section;
+use crate::tables::section;
 use crate::wasm::engine::{self, Codegen};
 use crate::wasm::shared;
 
@@ -34,8 +34,8 @@ impl LocalCompiler {
 
     /// Compiles a validated component as a node does, unless its code is cached. Blocks.
     pub fn compile(&self, component: &[u8], codegen: Codegen) -> Result<Vec<u8>, CompileError> {
-        // A build adds the interface after it has run the component, and the code does not depend on it.
-        let component = section::remove(component);
+        // A build adds these sections after it has run the component, and the code does not depend on them.
+        let component = section::remove_with_interface(component);
         self.cached(&format!("{codegen:?}"), &component, || self.compiler.compile_as(&component, codegen))
     }
 
@@ -43,7 +43,7 @@ impl LocalCompiler {
     /// as that of [`compile`](Self::compile). Blocks.
     pub fn compile_quickly(&self, component: &[u8], codegen: Codegen) -> Result<Vec<u8>, CompileError> {
         if self.is_draft && codegen == Codegen::Optimised {
-            let component = section::remove(component);
+            let component = section::remove_with_interface(component);
             return self.cached("Draft", &component, || self.compiler.compile_draft(&component));
         }
         shared::compile(component, |part| self.compile(part, codegen))

@@ -25,6 +25,7 @@ use super::{OPTIONAL_IMPORTS, OptionalImport};
 use crate::id::ClusterVersion;
 use crate::interface::{Interface, section};
 use crate::machine::guest::World;
+use crate::tables::{self, Description};
 
 /// Stack for the parser's recursion over nested types, which [`Bounds`] limits.
 pub(super) const STACK_BYTES: usize = 64 << 20;
@@ -111,6 +112,11 @@ pub fn look<'a>(bytes: &'a [u8], limits: &Limits, compiler: &Compiler) -> Result
 /// earlier releases accepted must stay valid whatever their custom sections contain.
 pub fn interface(module: &[u8]) -> Result<Option<Interface>, Rejected> {
     section::read(module).map_err(Rejected::Interface)
+}
+
+/// Reads the description of a module's tables, if it has one. Like [`interface`], it is checked separately.
+pub fn description(module: &[u8]) -> Result<Option<Description>, Rejected> {
+    tables::section::read(module).map_err(Rejected::Tables)
 }
 
 /// Whether an accepted component imports the contract's interface with this name.

@@ -124,6 +124,12 @@ pub enum Rejected {
          embed` write a valid one"
     )]
     Interface(String),
+    /// The description of the component's tables is invalid.
+    #[error(
+        "the section statehouse:tables is invalid: {0}; `statehouse module build` and `statehouse module \
+         embed` write a valid one"
+    )]
+    Tables(String),
 }
 
 impl Rejected {

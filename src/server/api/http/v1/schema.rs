@@ -2,6 +2,7 @@
 //!
 //! Promises: a schema for input has the values that the node accepts, and one for output those that the guest
 //! libraries write; comments stay text, although OpenAPI reads descriptions as Markdown.
+//! The everyday types have only their standard formats, without the limits on years and digits.
 
 use serde_json::{Map, Value, json};
 
@@ -9,6 +10,7 @@ use crate::interface::{Case, Definition, DefinitionKind, Field, Type};
 
 /// Padded base64, without stray bits in its last character.
 const BASE64: &str = "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$";
+const DECIMAL: &str = r"^-?(0|[1-9][0-9]*)(\.[0-9]+)?$";
 /// The largest `f32`, as it is written.
 const F32_MAX: f64 = 3.402_823_5e38;
 
@@ -41,6 +43,11 @@ impl Schemas {
             Type::Char => json!({ "type": "string", "minLength": 1, "maxLength": 1 }),
             Type::String => json!({ "type": "string" }),
             Type::Bytes => json!({ "type": "string", "contentEncoding": "base64", "pattern": BASE64 }),
+            Type::Timestamp => json!({ "type": "string", "format": "date-time" }),
+            Type::Date => json!({ "type": "string", "format": "date" }),
+            // Numbers are left out: generated clients would send rounded floats, some with an exponent.
+            Type::Decimal => json!({ "type": "string", "format": "decimal", "pattern": DECIMAL }),
+            Type::Uuid => json!({ "type": "string", "format": "uuid" }),
             Type::List(item) => json!({ "type": "array", "items": self.of(item, direction) }),
             Type::Option(inner) => json!({ "anyOf": [self.of(inner, direction), { "type": "null" }] }),
             Type::Tuple(types) => {
