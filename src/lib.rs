@@ -79,7 +79,7 @@ use statehouse_internal_client::{address, diagnosis, messages};
 #[cfg(feature = "server")]
 use {
     statehouse_internal_core::construct,
-    statehouse_internal_runtime::{interface, json},
+    statehouse_internal_runtime::{interface, json, tables},
     statehouse_internal_server::{fd_limit, service},
     statehouse_internal_toolchain as toolchain,
 };

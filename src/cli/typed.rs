@@ -3,15 +3,16 @@
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
 use serde::de::IgnoredAny;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::{AlreadyPrinted, Usage, output};
+use super::{AlreadyPrinted, Global, Usage, output};
 use crate::client::Client;
 use crate::error::Error;
 use crate::id::{Index, Revision};
 use crate::interface::{BAD_CALL_CODE, Function, FunctionKind, Interface, TYPED_ERROR_CODE};
 use crate::machine::outcome::Outcome;
 use crate::proto::v1::DescribeMachineRequest;
+use crate::tables::Description;
 
 /// Fetches the interface of a machine. With `local`, the node does not ask the cluster about upgrades.
 ///
@@ -47,6 +48,43 @@ pub async fn module_interface(
 
 fn parse(wit: &str) -> anyhow::Result<Interface> {
     Interface::parse(wit).map_err(|why| anyhow!(why)).context("cannot read the interface that the node sent")
+}
+
+/// Fetches the description of a machine's tables, if it has one.
+pub async fn description(client: &Client, machine: &str) -> anyhow::Result<Option<Description>> {
+    let parsed = client.table_description(machine).await?.as_deref().map(Description::parse).transpose();
+    parsed.map_err(|why| anyhow!("cannot read the tables that the node has described: {why}"))
+}
+
+/// Prints an interface as WIT, followed by the tables and tasks as comments.
+pub fn print_description(
+    global: &Global,
+    interface: Option<&Interface>,
+    description: Option<&Description>,
+) -> anyhow::Result<()> {
+    let wit = interface.map(Interface::to_wit);
+    if global.json {
+        let mut described = interface.map(Interface::to_json).unwrap_or_default();
+        described["wit"] = json!(wit);
+        if let Some(description) = description {
+            let description: Value = serde_json::from_str(&description.to_json())?;
+            for name in ["tables", "tasks"] {
+                described[name] = description.get(name).cloned().unwrap_or_else(|| json!([]));
+            }
+        }
+        return Ok(output::json(&described)?);
+    }
+    let tables = output::printable_lines(&description.map(Description::to_string).unwrap_or_default());
+    let whole = tables.lines().fold(wit.clone().unwrap_or_default(), |text, line| text + "\n// " + line);
+    match wit {
+        // The output must stay a valid interface, whose size and characters are limited also in comments.
+        Some(wit) if Interface::parse(&format!("{whole}\n")).is_err() => {
+            output::line(wit.trim_end())?;
+            output::notice(tables);
+        }
+        _ => output::line(whole.trim())?,
+    }
+    Ok(())
 }
 
 /// Suggests `statehouse call` if a typed machine has refused the bytes of `apply` or `query` as a bad call.
@@ -136,7 +174,7 @@ pub fn answer_text(function: &Function, answer: &Bytes) -> Option<Bytes> {
     Some(serde_json::from_slice::<String>(answer).map_or_else(|_| answer.clone(), Bytes::from))
 }
 
-/// Prints the outcome of a call. `reason` is why the host ended it.
+/// Prints the outcome of a call. `reason` is why the host ended it, or the kind of a refusal.
 ///
 /// # Errors
 /// If the machine refused the call, or the host ended it.

@@ -20,7 +20,7 @@ use statehouse_internal_core::{
     channel, construct, entry, error, id, kv, limit, machine, priority, thread_safe, time,
 };
 use statehouse_internal_disk::storage;
-use statehouse_internal_runtime::{interface, json, native_kv, trial, wasm};
+use statehouse_internal_runtime::{interface, json, native_kv, tables, trial, wasm};
 
 // The examples and links in the documentation use the paths of the crate `statehouse`.
 pub use self::{

@@ -11,7 +11,7 @@
 //! - `rust`, `go`, `javascript`, `python`, `c`, `other`: each language's build, with its scripts
 //! - `component`: turns a core module into a component; `origin`: finds where the project uses an import
 //! - `import_time`: finds code that takes the time or random numbers before the first input
-//! - `project_interface`: reads a project's interface, or asks its component for it
+//! - `project_interface`, `project_tables`: read a project's interface and tables, or ask its component
 //! - `compiler`: compiles components on this computer, with the user's cache
 //! - `terminal`: notices, progress and text files, which the command line shares
 
@@ -27,6 +27,7 @@ mod other;
 pub mod project;
 pub mod project_build;
 pub mod project_interface;
+pub mod project_tables;
 mod python;
 mod rust;
 pub mod templates;
@@ -34,4 +35,4 @@ pub mod terminal;
 mod tools;
 
 use statehouse_internal_core::{error, id, machine, time};
-use statehouse_internal_runtime::{interface, trial, wasm};
+use statehouse_internal_runtime::{interface, tables, trial, wasm};

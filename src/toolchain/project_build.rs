@@ -19,7 +19,7 @@ use crate::terminal::progress::Progress;
 use crate::trial::Inspected;
 use crate::wasm::compile::Compiler;
 use crate::wasm::validate::{self, Limits, Rejected, inspect};
-use crate::{project_interface, tools};
+use crate::{go, project_interface, project_tables, tables, tools};
 
 /// The output of a language's tools.
 pub enum Built {
@@ -61,7 +61,7 @@ pub fn lock(directory: &Path) -> Option<File> {
     file.lock().ok().map(|()| file)
 }
 
-/// Builds a project's component, adds its interface if it has one, and checks that nodes would accept it.
+/// Builds a project's component, adds its interface and its tables, and checks that nodes would accept it.
 fn build(
     directory: &Path,
     project: &Project,
@@ -73,14 +73,19 @@ fn build(
     let directory =
         directory.canonicalize().with_context(|| format!("cannot enter {}", directory.display()))?;
     let supplied = project_interface::supplied(&directory, project)?;
+    let supplied_tables = project_tables::supplied(&directory, project)?;
     let origin = |import: Import| origin::describe(import, &directory, project.language);
     let bytes = match tools::run(&directory, project, quick, allows_at_import)? {
         Built::Component(file) => read(&file)?,
         Built::Core(file) => component::of(&read(&file)?, project, origin)?,
     };
-    let inspected = check(&bytes, project, origin)?;
-    let interface = if project.typed {
-        Some(project_interface::ask(&inspected, &compiler::cached()?.with_draft(draft))?)
+    let mut inspected = check(&bytes, project, origin)?;
+    // The component then changes, so optimised code of this one would be of no use.
+    let saves_memory = !quick && !draft && go::preinit::is_possible(&directory, project);
+    let draft = draft || saves_memory;
+    let (interface, description) = if project.typed {
+        let mut host = project_interface::start(&inspected, &compiler::cached()?.with_draft(draft))?;
+        (Some(project_interface::ask(&mut host)?), project_tables::ask(&mut host, supplied_tables)?)
     } else {
         if project.language == Language::Go && !project.strict && !allows_at_import {
             import_time::run_initializers(&inspected)?;
@@ -88,11 +93,33 @@ fn build(
         if quick {
             compiler::compile_quickly(&compiler::cached()?.with_draft(draft), &inspected.component)?;
         }
-        supplied
+        (supplied, supplied_tables)
     };
-    let bytes = interface.map_or(bytes, |interface| section::write(&inspected.component, &interface));
+    if saves_memory {
+        inspected = check(&go::preinit::run(inspected.component)?, project, origin)?;
+    }
+    let bytes = match (&interface, &description) {
+        (None, None) => bytes,
+        _ => embed(inspected.component, interface.as_ref(), description.as_ref()),
+    };
+    validate::description(&bytes)?;
     let interface = validate::interface(&bytes)?;
     Ok((bytes, interface))
+}
+
+/// Replaces a component's interface and the description of its tables, if they are given.
+pub fn embed(
+    mut component: Vec<u8>,
+    interface: Option<&Interface>,
+    description: Option<&tables::Description>,
+) -> Vec<u8> {
+    if let Some(interface) = interface {
+        component = section::write(&component, interface);
+    }
+    if let Some(description) = description {
+        component = tables::section::write(&component, description);
+    }
+    component
 }
 
 /// Runs the checks of an upload, and compares the component's world with the project's.

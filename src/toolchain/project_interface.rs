@@ -37,8 +37,8 @@ pub fn supplied(directory: &Path, project: &Project) -> anyhow::Result<Option<In
     }
 }
 
-/// Runs a component in memory and asks it for its interface.
-pub fn ask(inspected: &Inspected, compiler: &LocalCompiler) -> anyhow::Result<Interface> {
+/// Runs a component in memory so that it can be asked.
+pub(crate) fn start(inspected: &Inspected, compiler: &LocalCompiler) -> anyhow::Result<Host> {
     // `module run` and `module dev` find this code in the cache.
     let code = compiler::compile_quickly(compiler, &inspected.component)?;
     let module = inspected.load_compiled(&engine(Codegen::Optimised)?, &code)?;
@@ -47,27 +47,38 @@ pub fn ask(inspected: &Inspected, compiler: &LocalCompiler) -> anyhow::Result<In
     if inspected.world == World::Resident {
         output::answer(&host.create("".into())?.last().outcome).context("the machine was not created")?;
     }
+    Ok(host)
+}
+
+/// Asks a component for its interface.
+pub(crate) fn ask(host: &mut Host) -> anyhow::Result<Interface> {
     let (ending, log) = host.ask(host.head().index.0, DESCRIBE_QUERY)?;
+    let wit = answer(ending, log.iter().map(|line| &*line.message)).map_err(|why| {
+        anyhow!(
+            "the component did not describe its interface; {why}\nIf it does not use a typed library, remove \
+             `typed = true` from {}",
+            project::FILE
+        )
+    })?;
+    parse_answer(&wit)
+}
+
+/// Returns the text that a query has answered. If there is none, prints the guest's `log`.
+pub(crate) fn answer<'a>(ending: Ending, log: impl Iterator<Item = &'a str>) -> anyhow::Result<String> {
     let failure = match ending {
-        Ending::Answer(wit) => return parse_answer(&wit),
+        Ending::Answer(text) => return String::from_utf8(text.to_vec()).context("its answer is not UTF-8"),
         Ending::Refused(refusal) => format!("it refused with code {}: {}", refusal.code, refusal.message),
         Ending::Trapped(why) => format!("it trapped: {why}"),
         Ending::Exhausted(why) => format!("it used up its budget: {why}"),
         Ending::Fault(fault) => return Err(fault.into()),
     };
     for line in log {
-        output::notice(output::printable_lines(&line.message));
+        output::notice(output::printable_lines(line));
     }
-    bail!(
-        "the component did not describe its interface; {}\nIf it does not use a typed library, remove `typed \
-         = true` from {}",
-        output::printable_lines(&failure),
-        project::FILE
-    )
+    bail!("{}", output::printable_lines(&failure))
 }
 
-fn parse_answer(answer: &[u8]) -> anyhow::Result<Interface> {
-    let wit = std::str::from_utf8(answer).context("the component's description is not text in UTF-8")?;
+fn parse_answer(wit: &str) -> anyhow::Result<Interface> {
     Interface::parse(wit).map_err(|why| {
         // The user has no file in which to look up the line.
         let number = why.strip_prefix("line ").and_then(|rest| rest.split(':').next()?.parse::<usize>().ok());
@@ -87,7 +98,7 @@ mod tests {
 
     fn ask(component: &[u8]) -> anyhow::Result<Interface> {
         let inspected = Inspected::of(component, &Compiler::InProcess)?;
-        super::ask(&inspected, &LocalCompiler::new(Compiler::InProcess, None))
+        super::ask(&mut start(&inspected, &LocalCompiler::new(Compiler::InProcess, None))?)
     }
 
     #[test]
@@ -118,7 +129,7 @@ mod tests {
 
     #[test]
     fn an_invalid_description_is_shown_with_its_line() {
-        let wit = b"package a:b;\ninterface commands {\n  f: func(x: option<option<u8>>);\n}";
+        let wit = "package a:b;\ninterface commands {\n  f: func(x: option<option<u8>>);\n}";
         let message = parse_answer(wit).unwrap_err().to_string();
         assert!(message.ends_with("\n    f: func(x: option<option<u8>>);"), "{message}");
     }

@@ -247,8 +247,9 @@ fn a_project_in_any_language_supplies_its_interface_by_hand() {
     let project = new_project(directory.path(), "c", "stored");
     let wit = "package my:tally;\n\ninterface commands {\n  /// Adds.\n  add: func(step: s64) -> s64;\n}";
     std::fs::write(project.join("interface.wit"), wit).unwrap();
+    std::fs::write(project.join("tables.json"), r#"{"format": 1, "tasks": [{"name": "reset"}]}"#).unwrap();
     let node = Node::temporary(&[]).with_machine("tally", &build(&project));
-    assert_eq!(node.run(["machine", "describe", "tally"]).ok(), wit);
+    assert_eq!(node.run(["machine", "describe", "tally"]).ok(), format!("{wit}\n\n// task reset()"));
 }
 
 #[test]

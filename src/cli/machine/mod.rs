@@ -120,7 +120,7 @@ pub enum Machine {
         /// Name of the machine
         name: String,
     },
-    /// Show the functions and types of a typed machine, in WIT
+    /// Show the functions and types of a typed machine in WIT, with its tables and tasks as comments
     #[command(after_help = "Examples:\n  statehouse machine describe bank\n  \
             statehouse machine describe bank --json | jq -r '.commands[].name'")]
     Describe {
@@ -315,10 +315,18 @@ impl CreateCommand {
 }
 
 async fn describe(global: &Global, client: &Client, name: &str) -> anyhow::Result<()> {
-    let interface = typed::interface(client, name, false).await?;
-    let (mut described, wit) = (interface.to_json(), interface.to_wit());
-    described["wit"] = json!(wit);
-    global.print(described, wit.trim_end())
+    let description = typed::description(client, name).await?;
+    let interface = match typed::interface(client, name, false).await {
+        // Tables can be described without an interface.
+        Err(why)
+            if description.is_some()
+                && matches!(why.downcast_ref::<Error>(), Some(Error::FailedPrecondition(_))) =>
+        {
+            None
+        }
+        interface => Some(interface?),
+    };
+    typed::print_description(global, interface.as_ref(), description.as_ref())
 }
 
 async fn verify(global: &Global, client: &Client, name: &str) -> anyhow::Result<()> {

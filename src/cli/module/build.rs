@@ -9,6 +9,7 @@ use crate::cli::{Global, output};
 use crate::id::Digest;
 use crate::toolchain::project::{Project, ProjectWorld};
 use crate::toolchain::project_build;
+use crate::wasm::validate;
 
 /// Build a project's component with its language's tools; prints its digest and size
 #[derive(Debug, Args)]
@@ -45,6 +46,8 @@ impl Build {
             self.out.unwrap_or_else(|| self.directory.join(format!("{}.component.wasm", project.name)));
         project_build::write(&file, &bytes)?;
         let digest = Digest::of(&bytes);
+        let tables = validate::description(&bytes)?
+            .map(|description| Vec::from_iter(description.tables.into_iter().map(|table| table.name)));
         if global.json {
             let summary = json!({
                 "file": file.display().to_string(),
@@ -53,6 +56,7 @@ impl Build {
                 "language": project.language.name(),
                 "world": project.world.name(),
                 "interface": interface.as_ref().map(|interface| &interface.package),
+                "tables": tables,
             });
             return Ok(output::json(&summary)?);
         }
@@ -64,6 +68,9 @@ impl Build {
             let names: Vec<&str> =
                 interface.functions().map(|(_, function)| function.name.as_str()).collect();
             output::line(format_args!("typed   {}", names.join(", ")))?;
+        }
+        if let Some(names) = tables.filter(|names| !names.is_empty()) {
+            output::line(format_args!("tables  {}", output::printable(names.join(", ").as_bytes())))?;
         }
         Ok(())
     }

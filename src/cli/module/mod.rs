@@ -4,7 +4,7 @@
 //! - `new`: writes a project; `build`: builds its component; `update`: replaces its copy of the guest library
 //! - `run`: runs a component in memory; `check`: tests whether it is deterministic
 //! - `dev`: runs a project on a local node, and upgrades it at each save
-//! - `interface`: puts an interface into a component
+//! - `interface`: writes and shows a component's interface and tables
 //! - `file`: reads a module's file
 //! - `delete`: deletes modules that nothing needs; `digest`: completes a shortened digest
 //! - here: uploads, lists and shows the modules of a cluster
@@ -51,6 +51,7 @@ pub enum Module {
     Dev(Box<dev::Develop>),
     Update(update::UpdateLibrary),
     Embed(interface::Embed),
+    Describe(interface::DescribeModule),
     Run(run::Run),
     Check(check::Check),
     /// Upload a component, or a core module that carries component metadata; prints its digest
@@ -84,6 +85,7 @@ impl Module {
             Module::New(command) => command.run(global)?,
             Module::Build(command) => command.run(global)?,
             Module::Update(command) => command.run(global)?,
+            Module::Describe(command) => command.run(global)?,
             Module::Embed(command) => command.run(global)?,
             Module::Push { file } => {
                 let module = push(&global.client()?, &file).await?;

@@ -26,6 +26,11 @@ pub fn disable_lines() {
     LINES_ENABLED.store(false, Ordering::Relaxed);
 }
 
+/// Whether files and pipes get lines.
+pub fn has_lines() -> bool {
+    LINES_ENABLED.load(Ordering::Relaxed)
+}
+
 /// Shows the progress of one step until it is dropped.
 #[must_use]
 pub struct Progress {

@@ -73,6 +73,42 @@ fn an_interface_is_embedded_from_a_file_of_any_editor() {
 }
 
 #[test]
+fn tables_are_described_by_hand_and_the_output_stays_an_interface() {
+    let manual = include_str!("../../../docs/table-format.md");
+    let example = manual.split("```").nth(1).unwrap().trim_start_matches("json");
+    let (directory, node) = (directory(), Node::temporary(&[]));
+    let module = write_file(directory.path(), "notes.wasm", std::fs::read(component("notes")).unwrap());
+    let embed_tables = |json: &str| {
+        offline(&["module", "embed", &module, "--tables", &write_file(directory.path(), "tables.json", json)])
+    };
+    offline(&["module", "describe", &module]).failed(1, &["neither an interface nor tables"]);
+    embed_tables(&example.replace("u64", "int")).failed(2, &["tables.json: tables[lots].key", "`int`"]);
+    embed_tables(&format!("\u{feff}{}", example.replace('\n', "\r\n"))).ok();
+    let node = node.with_machine("notes", &module);
+    let tables = node.run(["machine", "describe", "notes"]).ok().to_owned();
+    assert!(tables.starts_with("// table lots (formerly items): key u64, counted\n"), "{tables}");
+
+    let whole = format!("{FIRST}\n\n{tables}");
+    embed(&module, &write_file(directory.path(), "described.wit", &whole), &module).ok();
+    assert_eq!(offline(&["module", "describe", &module]).ok(), whole);
+    let described = offline(&["module", "describe", &module, "--json"]).json();
+    assert_eq!(described["wit"], format!("{FIRST}\n"));
+    assert_eq!(
+        (&described["tables"][0]["key"], &described["tasks"][0]["name"]),
+        (&json!("u64"), &json!("close"))
+    );
+    // WIT forbids this character even in comments.
+    embed_tables(&example.replace("items", "\u{202e}")).ok();
+    let printed = write_file(directory.path(), "printed.wit", offline(&["module", "describe", &module]).ok());
+    embed(&module, &printed, &module).ok();
+
+    let invalid =
+        [&std::fs::read(component("notes")).unwrap()[..], b"\0\x14\x11statehouse:tables{}"].concat();
+    let invalid = write_file(directory.path(), "invalid.wasm", invalid);
+    node.run(["module", "push", &invalid]).failed(1, &["statehouse:tables", "missing member `format`"]);
+}
+
+#[test]
 fn an_invalid_section_is_refused_at_the_upload() {
     let node = Node::temporary(&[]);
     let with_section = |content: &[u8]| {

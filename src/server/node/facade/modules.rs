@@ -8,6 +8,7 @@ use crate::id::Digest;
 use crate::interface::Interface;
 use crate::messages::{ModuleInfo, Push};
 use crate::node::modules::{Deletion, DeletionReport};
+use crate::tables::Description;
 
 /// Modules.
 impl Node {
@@ -76,6 +77,16 @@ impl Node {
     /// Costs a linearizable read of the catalog.
     pub(crate) async fn confirmed_interface(&self, machine: &str) -> Result<Option<Arc<Interface>>, Error> {
         self.parts.modules.confirmed_interface(machine).await
+    }
+
+    /// The description of a machine's tables, if it has one. Costs a linearizable read of the catalog.
+    pub(crate) async fn table_description(&self, machine: &str) -> Result<Option<Arc<Description>>, Error> {
+        self.parts.modules.machine_description(machine).await
+    }
+
+    /// The reason that clients get for a refusal, if it comes from an index or a count of the machine.
+    pub(crate) async fn refusal_reason(&self, machine: &str, code: u32) -> Option<&'static str> {
+        self.parts.modules.refusal_reason(machine, code).await
     }
 
     /// Fails with `FailedPrecondition` if an upgrade to `module` would break the clients of a typed machine.

@@ -18,6 +18,7 @@ use crate::id::{Digest, GroupId};
 use crate::interface::Interface;
 use crate::messages::World;
 use crate::storage::modules::{Artefact, Modules};
+use crate::tables::Description;
 use crate::thread_safe::thread_safe;
 use crate::wasm::compile::Urgency;
 use crate::wasm::validate::ComponentTraits;
@@ -42,12 +43,15 @@ pub struct ModuleCache {
     pub(in crate::node) interfaces: RwLock<HashMap<Digest, Arc<InterfaceCell>>>,
     /// Likewise.
     traits: Mutex<HashMap<Digest, ComponentTraits>>,
+    /// Likewise.
+    descriptions: RwLock<HashMap<Digest, Option<Arc<Description>>>>,
     /// Locked while a module is removed.
     uses: Mutex<Vec<Weak<ModuleUse>>>,
 }
 
 thread_safe!(
-    ModuleCache: files, engine, compiler, bytes_max, loaded, compiling, failed, interfaces, traits, uses
+    ModuleCache: files, engine, compiler, bytes_max, loaded, compiling, failed, interfaces, traits,
+    descriptions, uses
 );
 
 /// A request in flight that needs a module, for as long as it is held.
@@ -84,6 +88,7 @@ impl ModuleCache {
             failed: Mutex::default(),
             interfaces: RwLock::default(),
             traits: Mutex::default(),
+            descriptions: RwLock::default(),
             uses: Mutex::default(),
         }
     }
@@ -127,6 +132,29 @@ impl ModuleCache {
     /// The module's bytes, as they were stored.
     pub fn bytes(&self, digest: Digest) -> Result<Bytes, Error> {
         self.files.load(digest).map(Bytes::from)
+    }
+
+    /// The description of a module's tables, if it has one. Blocks the first time.
+    pub(in crate::node) fn description(&self, digest: Digest) -> Result<Option<Arc<Description>>, Error> {
+        match self.known_description(digest) {
+            Some(description) => Ok(description),
+            None => Ok(self.read_description(digest, &self.bytes(digest)?)),
+        }
+    }
+
+    /// The result of [`description`](Self::description), if the module was read before.
+    pub(in crate::node) fn known_description(&self, digest: Digest) -> Option<Option<Arc<Description>>> {
+        self.descriptions.read().get(&digest).cloned()
+    }
+
+    /// Parses the description in a module's bytes, and keeps it.
+    pub(in crate::node) fn read_description(&self, digest: Digest, bytes: &[u8]) -> Option<Arc<Description>> {
+        // Earlier releases did not check the section, and the modules that they accepted must keep running.
+        let description = wasm::validate::description(bytes).unwrap_or_else(|why| {
+            tracing::warn!(module = %digest, %why, "ignoring the invalid description of a module's tables");
+            None
+        });
+        self.descriptions.write().entry(digest).or_insert(description.map(Arc::new)).clone()
     }
 
     /// The traits of a module. Blocks the first time.
@@ -185,6 +213,7 @@ impl ModuleCache {
         self.failed.lock().remove(&digest);
         self.interfaces.write().remove(&digest);
         self.traits.lock().remove(&digest);
+        self.descriptions.write().remove(&digest);
         Ok(true)
     }
 

@@ -1,4 +1,5 @@
-//! Finds the interfaces of typed machines, keeps them parsed, and compares them before an upgrade.
+//! Finds the interfaces and table descriptions of typed machines, keeps them parsed, and compares interfaces
+//! before an upgrade.
 
 use std::sync::Arc;
 
@@ -7,6 +8,7 @@ use crate::error::Error;
 use crate::id::Digest;
 use crate::interface::{Interface, breaking_changes};
 use crate::node::background;
+use crate::tables::Description;
 use crate::wasm::validate;
 
 impl Modules {
@@ -21,12 +23,45 @@ impl Modules {
         self: &Arc<Self>,
         machine: &str,
     ) -> Result<Option<Arc<Interface>>, Error> {
+        self.cached_interface(self.confirmed_module(machine).await?).await
+    }
+
+    /// The description of a machine's tables, after every upgrade that was acknowledged before the call.
+    pub async fn machine_description(
+        self: &Arc<Self>,
+        machine: &str,
+    ) -> Result<Option<Arc<Description>>, Error> {
+        self.description(self.confirmed_module(machine).await?).await
+    }
+
+    /// The description of a module's tables, if it has one.
+    pub async fn description(self: &Arc<Self>, module: Digest) -> Result<Option<Arc<Description>>, Error> {
+        // Both are read together, once for all concurrent requests.
+        self.cached_interface(module).await?;
+        if let Some(description) = self.module_cache.known_description(module) {
+            return Ok(description);
+        }
+        let cache = self.module_cache.clone();
+        background::blocking("reading a description", move || cache.description(module)).await?
+    }
+
+    /// The reason that clients get for a refusal, if it comes from an index or a count of the machine.
+    pub async fn refusal_reason(self: &Arc<Self>, machine: &str, code: u32) -> Option<&'static str> {
+        let module = self.router.find_ready(machine).await.ok()?.module;
+        match self.description(module).await.ok()?.and_then(|known| known.refusal_reason(code)) {
+            // The refusal may come from an upgrade that this node does not know of yet.
+            None => self.machine_description(machine).await.ok()??.refusal_reason(code),
+            reason => reason,
+        }
+    }
+
+    async fn confirmed_module(&self, machine: &str) -> Result<Digest, Error> {
         let found = self.router.find_ready(machine).await?;
         if self.context.net.is_some() {
             self.router.confirm_catalog().await?;
         }
         let recorded = self.catalog.load().machines.get(machine).map(|record| record.module());
-        self.cached_interface(recorded.transpose()?.unwrap_or(found.module)).await
+        Ok(recorded.transpose()?.unwrap_or(found.module))
     }
 
     /// The fingerprint of a command; `None` unless it is a valid call of a typed machine.
@@ -84,7 +119,12 @@ impl Modules {
             _ => Error::Unavailable(format!("cannot fetch the module {module} for its interface: {why}")),
         })?;
         let cache = self.module_cache.clone();
-        let read = move || cache.bytes(module).map(|component| validate::interface(&component));
+        let read = move || {
+            cache.bytes(module).map(|component| {
+                cache.read_description(module, &component);
+                validate::interface(&component)
+            })
+        };
         let parsed = background::blocking("reading an interface", read).await??;
         // Earlier releases did not check the section, and the modules that they accepted must keep running.
         let interface = parsed.unwrap_or_else(|why| {

@@ -3,7 +3,7 @@
 //! # Layout
 //! - `compilation`: compiles modules ahead of their use, and waits for other nodes to do so
 //! - `deletion`: deletes modules; `needs`: finds those that this node's replicas need
-//! - `interfaces`: the interfaces of typed machines
+//! - `interfaces`: the interfaces and table descriptions of typed machines
 //! - `replication`: copies modules to a majority before the catalog names them, and fetches missing ones
 
 mod compilation;
@@ -78,9 +78,9 @@ impl Modules {
     ) -> Result<ModuleInfo, Error> {
         builtin::check_label(&push.label, push.digest)?;
         let bytes = push.bytes.clone();
-        let interface =
-            background::blocking("checking an interface", move || validate::interface(&bytes)).await?;
-        interface.map_err(|why| Error::Invalid(why.to_string()))?;
+        let check = move || validate::interface(&bytes).and_then(|_| validate::description(&bytes));
+        let checked = background::blocking("checking an interface", check).await?;
+        checked.map_err(|why| Error::Invalid(why.to_string()))?;
         self.add_module(requester, push).await
     }
 
@@ -103,6 +103,11 @@ impl Modules {
             self.catalog
                 .check_version(ClusterVersion::COMPOSITION, "components with several memories")
                 .await?;
+        }
+        let (cache, digest) = (self.module_cache.clone(), stored.digest);
+        let description = background::blocking("reading a description", move || cache.description(digest));
+        if description.await??.is_some_and(|description| description.has_indexes_or_counts()) {
+            self.catalog.check_version(ClusterVersion::TABLES, "modules with indexes or counts").await?;
         }
         self.replicate_module(stored.digest).await?;
         let nodes = self.peers.other_nodes().into_iter().chain([self.id]);
