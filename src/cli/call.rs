@@ -11,15 +11,18 @@ use super::query::Freshness;
 use super::{Global, Usage, output, payload, typed};
 use crate::client::{Client, SessionOptions};
 use crate::interface::{Function, FunctionKind, Type};
+use crate::machine::outcome::Outcome;
 use crate::messages::{Applied, Consistency};
+use crate::tables::{DUPLICATE_CODE, INDEX_NOT_READY_CODE};
 use crate::toolchain::terminal::text;
 
 /// Call a command or query of a typed machine
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Give arguments in order, or as NAME=VALUE. Strings, characters, base64 and cases without a \
-        value are bare words; all else is JSON. Leave out an option for none. After `--`, words may begin \
-        with a hyphen.\n\nA command is applied exactly once, also if nodes fail meanwhile. The answer goes \
+    after_help = "Give arguments in order, or as NAME=VALUE. Strings, characters, base64, timestamps, \
+        dates, UUIDs and cases without a value are bare words; all else is JSON. Leave out an option for \
+        none. After `--`, words may begin with a hyphen.\n\n\
+        A command is applied exactly once, also if nodes fail meanwhile. The answer goes \
         to standard output. Exits with 1 if the machine refuses or fails, and with 2 if the arguments do not \
         fit. `statehouse machine describe NAME` lists the functions.\n\nExamples:\n  \
         statehouse call bank transfer A B 30\n  \
@@ -105,8 +108,28 @@ impl CallCommand {
                 (Applied { index, revision, outcome: answered.outcome.into() }, None)
             }
         };
+        let reason = match &applied.outcome {
+            Outcome::Refused(refusal) => self.explain_refusal(&client, refusal.code).await,
+            _ => reason,
+        };
         let at = (applied.index, applied.revision);
         typed::print_outcome(function, &applied.outcome, reason.as_deref(), at, global.json)
+    }
+
+    /// Returns the reason of a refusal that comes from an index or a count, and prints the remedy.
+    async fn explain_refusal(&self, client: &Client, code: u32) -> Option<String> {
+        if !matches!(code, DUPLICATE_CODE | INDEX_NOT_READY_CODE) {
+            return None;
+        }
+        // The refusal is reported even if this request fails.
+        let reason = typed::description(client, &self.machine).await.ok()??.refusal_reason(code)?;
+        if code == INDEX_NOT_READY_CODE {
+            output::notice(format_args!(
+                "note: nothing was changed. Call again after `statehouse table list {} --wait`",
+                self.machine
+            ));
+        }
+        Some(reason.into())
     }
 
     /// The words of the command line, and one for each `--file`.

@@ -5,6 +5,7 @@ mod batch;
 mod cluster;
 mod console;
 mod repetitions;
+mod tables;
 mod wire;
 
 use std::io::{Read, Write};

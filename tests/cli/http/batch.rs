@@ -8,7 +8,7 @@ use crate::harness::process::{Node, component, json_lines};
 use crate::users::{add, enable};
 
 /// A call of a batch. `line` has the fields besides the path and the length.
-fn call(path: &str, mut line: Value, body: &str) -> String {
+pub fn call(path: &str, mut line: Value, body: &str) -> String {
     (line["path"], line["length"]) = (path.into(), body.len().into());
     format!("{line}\n{body}\n")
 }
@@ -33,7 +33,7 @@ fn start(node: &Node, headers: &[&str], calls: &[String]) -> impl Iterator<Item 
 }
 
 /// Sends a batch, and returns the replies in the order of the calls.
-fn send<const N: usize>(node: &Node, headers: &[&str], calls: &[String; N]) -> [Reply; N] {
+pub fn send<const N: usize>(node: &Node, headers: &[&str], calls: &[String; N]) -> [Reply; N] {
     let mut answers: Vec<_> = start(node, headers, calls).collect();
     answers.sort_by_key(|(call, _)| *call);
     answers.into_iter().map(|(_, reply)| reply).collect::<Vec<_>>().try_into().unwrap()

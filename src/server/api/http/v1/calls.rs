@@ -15,9 +15,10 @@ use crate::api::audit;
 use crate::api::commands::{self, trace_of};
 use crate::error::Error;
 use crate::id::{Index, Revision};
-use crate::interface::{Function, FunctionKind, Interface};
+use crate::interface::{Function, FunctionKind, Interface, Type};
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::messages::Consistency;
+use crate::tables::{DUPLICATE_CODE, INDEX_NOT_READY_CODE};
 
 pub static INDEX: HeaderName = HeaderName::from_static("statehouse-index");
 pub static REVISION: HeaderName = HeaderName::from_static("statehouse-revision");
@@ -70,7 +71,8 @@ impl Admitted<'_> {
             .await
         {
             Ok(Some((first, reason))) if key.is_none() => {
-                return Ok(at(first.index, first.revision, answer(first.outcome, reason, Some(name))));
+                let response = self.outcome_response(machine, first.outcome, reason, Some(name)).await;
+                return Ok(at(first.index, first.revision, response));
             }
             // Without their types, the arguments cannot be compared with those of the first command.
             Ok(Some((first, _))) if matches!(first.outcome, Outcome::Ok(_)) => format!(
@@ -111,7 +113,7 @@ impl Admitted<'_> {
         let consistency = take_consistency(&mut parameters)?;
         let request = if method != Method::POST {
             self.check_no_body(body, "put the arguments into the query string, or use POST").await?;
-            function.encode_words(parameters.into_words()?).map_err(Error::Invalid)?.into()
+            encode_query_string(function, parameters)?
         } else {
             parameters.finish(ARGUMENTS_IN_BODY)?;
             self.read_arguments(function, body, self.query_limit()).await?
@@ -178,7 +180,8 @@ impl Admitted<'_> {
         let trace = trace_of(&self.head.headers);
         let (applied, reason) =
             commands::apply(client, Ok(machine.into()), command, numbered, key, trace).await?;
-        Ok(at(applied.index, applied.revision, answer(applied.outcome, reason, function)))
+        let response = self.outcome_response(machine, applied.outcome, reason, function).await;
+        Ok(at(applied.index, applied.revision, response))
     }
 
     async fn query(
@@ -193,13 +196,50 @@ impl Admitted<'_> {
         let (bytes_max, trace) = (self.api.context.limits.query_bytes_max, trace_of(&self.head.headers));
         let read =
             commands::query(client, Ok(machine.into()), request, Ok(consistency), bytes_max, trace).await?;
-        Ok(at(read.index, read.revision, answer(read.outcome.into(), None, function)))
+        let response = self.outcome_response(machine, read.outcome.into(), None, function).await;
+        Ok(at(read.index, read.revision, response))
+    }
+
+    /// Like [`answer`], but gives the refusals of indexes and counts their own reasons.
+    async fn outcome_response(
+        &self,
+        machine: &str,
+        outcome: Outcome,
+        reason: Option<String>,
+        function: Option<&str>,
+    ) -> Response {
+        if let (Outcome::Refused(refusal), Some(function)) = (&outcome, function)
+            && matches!(refusal.code, DUPLICATE_CODE | INDEX_NOT_READY_CODE)
+            && let Some(reason) = Box::pin(self.api.context.node.refusal_reason(machine, refusal.code)).await
+        {
+            return problem::refused_by_table(refusal, function, reason);
+        }
+        answer(outcome, reason, function)
     }
 }
 
 /// Checks the arguments in a body, and returns the machine's input.
 pub fn encode(function: &Function, body: &[u8]) -> Result<Bytes, Error> {
     Ok(function.encode_arguments(body).map_err(Error::Invalid)?.into())
+}
+
+/// Checks the arguments in a query string, and returns the machine's input.
+fn encode_query_string(function: &Function, parameters: QueryString) -> Result<Bytes, Error> {
+    let mut words = parameters.into_words()?;
+    for (name, word) in &mut words {
+        let is_timestamp = function.parameter(name).is_ok_and(|parameter| match &parameter.ty {
+            Type::Option(inner) => **inner == Type::Timestamp,
+            ty => *ty == Type::Timestamp,
+        });
+        // The `+` of an offset arrives as a space unless it was escaped.
+        if is_timestamp
+            && let Some((time, offset)) = word.rsplit_once(' ')
+            && time.contains(':')
+        {
+            *word = format!("{time}+{offset}");
+        }
+    }
+    Ok(function.encode_words(words).map_err(Error::Invalid)?.into())
 }
 
 fn take_consistency(parameters: &mut QueryString) -> Result<Consistency, Error> {

@@ -138,6 +138,10 @@ fn responses(content: &Value, refusal: Option<&Value>) -> Value {
             "Statehouse-Index": header("The index in the machine's log."),
             "Statehouse-Revision": header("The machine's revision."),
         });
+        responses["409"] = json!({
+            "description": "The state does not allow the request: DUPLICATE, INDEX_NOT_READY and others.",
+            "content": problem,
+        });
         responses["422"] = json!({
             "description": "The machine refused the request, or its key was used for another command.",
             "content": { PROBLEM: { "schema": refusal } },

@@ -177,6 +177,17 @@ pub fn refused(refusal: &outcome::Refusal, function: Option<&str>) -> Response {
     response
 }
 
+/// The response for a refusal that comes from an index or a count. It is no 503: a session stores it under
+/// its number, so an automatic retry could never succeed, and proxies would take the node for broken.
+pub fn refused_by_table(refusal: &outcome::Refusal, function: &str, reason: &str) -> Response {
+    let detail = format!("`{function}` was refused: {}", refusal.message);
+    let mut problem = document(StatusCode::CONFLICT, reason, &detail, false);
+    problem["code"] = refusal.code.into();
+    let mut response = response(PROBLEM, problem.to_string());
+    *response.status_mut() = StatusCode::CONFLICT;
+    response
+}
+
 #[cfg(test)]
 mod tests {
     use heck::ToShoutySnakeCase;
@@ -192,6 +203,8 @@ mod tests {
         let compacted = Error::Compacted { asked: Revision(1), first: Revision(2) };
         errors.extend([Error::NotLeader { leader: None }, compacted, Fault::new("").into()]);
         let mut expected = vec!["| `REFUSED` | | 422 | no | no |".to_owned()];
+        expected
+            .extend(["DUPLICATE", "INDEX_NOT_READY"].map(|name| format!("| `{name}` | | 409 | no | no |")));
         for problem in errors.into_iter().map(Problem::from) {
             let (code, json) = (format!("{:?}", problem.code()).to_shouty_snake_case(), problem.to_json());
             let [reason, applied] = ["reason", "applied"].map(|name| json[name].as_str().unwrap());
