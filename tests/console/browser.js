@@ -73,6 +73,15 @@ async function inspect(name) {
   }
 }
 
+// Fills in the form of a row by its labels, saves it, and waits for the text `outcome`.
+async function save(values, outcome) {
+  for (const [label, text] of Object.entries(values)) {
+    await page.locator("dialog").getByLabel(label, { exact: true }).fill(text);
+  }
+  await click("Save");
+  await see(outcome);
+}
+
 // Presses Tab until the element has the focus.
 async function tabTo(target) {
   for (let presses = 0; presses < 30; presses++) {
@@ -236,7 +245,11 @@ describe("the console", () => {
       }
       interface queries {
         enum mood { calm, cross }
+        type statehouse-decimal = string;
+        type statehouse-date = string;
+        record uuid { high: u8 }
         balance: func(account: string) -> option<s64>;
+        quote: func(price: statehouse-decimal, day: option<statehouse-date>, id: uuid);
         survey: func(mood: mood, is-sure: bool, note: option<string>, marks: list<u32>);
       }`);
     cli(`module embed ${bank} --interface ${wit}`);
@@ -267,6 +280,106 @@ describe("the console", () => {
     await fill("marks: list<u32>", "[1, 2]");
     const [request] = await Promise.all([page.waitForRequest("**/bank/survey"), click("Query")]);
     assert.deepEqual(request.postDataJSON(), { mood: "cross", "is-sure": false, marks: [1, 2] });
+    await page.getByLabel("Function").selectOption("quote");
+    await fill("price: decimal", "1.50");
+    await fill("day: option<date>", "2027-01-31");
+    await fill("id: uuid", '{"high":1}');
+    const [quote] = await Promise.all([page.waitForRequest("**/bank/quote"), click("Query")]);
+    assert.equal(quote.postData(), '{"price":"1.50","day":"2027-01-31","id":{"high":1}}');
+    await open("machines/notes/tables");
+    await see("does not describe its tables");
+  });
+
+  it("lists tables, pages through rows, and looks them up by key or index", async () => {
+    cli(`machine create auction --module ${path.join(__dirname, "../../guests/lots/lots.component.wasm")}`);
+    cli("call auction fill 60");
+    await open("machines/auction/tables");
+    await see("60", row("seller, ends · code (unique)"));
+    await see("lot 50");
+    await inspect("tables");
+    await click("Next");
+    await see("lot 60");
+    assert.equal(await row(/lot \d/).count(), 10);
+    await page.getByLabel("Look up by").selectOption("seller, ends");
+    await fill("ends: timestamp", "soon");
+    await click("Show rows");
+    await see("without a gap");
+    await fill("seller: string", "s3");
+    await click("Show rows");
+    await see("expected timestamp");
+    await fill("ends: timestamp", "");
+    await page.getByLabel("Order").selectOption("descending");
+    await click("Show rows");
+    await see("lot 13");
+    assert.deepEqual(await page.locator("td .link").allTextContents(), ["53", "43", "33", "23", "13", "3"]);
+    await page.getByLabel("Look up by").selectOption("the key");
+    await fill("Key: u64", "7");
+    await click("Show rows");
+    await see("lot 7");
+    assert.equal(await row(/lot \d/).count(), 1);
+  });
+
+  it("edits the rows of tables exactly, and overwrites no concurrent change", async () => {
+    const id = "9007199254740993";
+    const stored = () => JSON.parse(cli(`call auction get ${id}`));
+    const put = (value) =>
+      execFileSync(BINARY, ["table", "put", "auction", "lots", id, JSON.stringify(value)], { env });
+    await fill("Key: u64", id);
+    await click("Show rows");
+    await see("No rows.");
+    await click("Add a row");
+    await save({
+      "Key: u64": "7", "title: string": MARKUP, "price: decimal": `${id}.10`,
+      "ends: timestamp": "2027-01-01T10:00:00.000001+01:00",
+    }, "a row with this key exists already");
+    await save({ "Key: u64": id, "code: option<string>": "c7" }, "already has a row with this code");
+    await save({ "code: option<string>": "" }, `Saved row ${id}.`);
+    await see(MARKUP, row(`${id}.10`));
+    assert.equal(await page.locator("main img, main b").count(), 0);
+    await see("61", region("Tables"));
+    const lot = { title: MARKUP, seller: "", price: `${id}.10`, ends: "2027-01-01T09:00:00.000001Z" };
+    assert.deepEqual(stored(), { ...lot, open: true });
+
+    await click(id);
+    const changed = { ...lot, title: 'a\r\n"},\\', code: "", open: false, tags: ["]", ":"] };
+    put(changed);
+    await save({ "seller: string": "ann" }, "the row has changed");
+    assert.deepEqual(stored(), changed);
+    await click("Close");
+    await click(id);
+    await inspect("row");
+    await save({ "seller: string": "ann" }, `Saved row ${id}.`);
+    assert.deepEqual(stored(), { ...changed, seller: "ann" });
+
+    for (const outcome of ["the row has changed", `Deleted row ${id}.`]) {
+      await click(id);
+      await click("Delete…");
+      put(changed);
+      await click("Delete");
+      await see(outcome);
+      await page.keyboard.press("Escape");
+    }
+    assert.equal(stored(), null);
+  });
+
+  it("shows the progress of tables, mends an unreadable row, and takes keys of several parts", async () => {
+    cli(`call auction raw-put ${btoa("lots\0\0\0\0\0\0\0\0\x01")} ${btoa(MARKUP)}`);
+    cli("outbox pause auction");
+    cli("table reindex auction lots --no-wait");
+    await open("machines/auction/tables/lots");
+    await see("indexing: 0 rows");
+    cli("outbox resume auction");
+    await see("1 failed and 0 duplicate rows");
+    await inspect("unreadable");
+    await click("1");
+    await see(MARKUP, page.locator("dialog pre"));
+    await save({ "price: decimal": "4.20", "ends: timestamp": "2027-01-01T10:00:00Z" }, "Saved row 1.");
+    await row("4.20").waitFor();
+    await page.getByRole("link", { name: "notes" }).click();
+    await see("No rows.", region("Rows of notes"));
+    await click("Add a row");
+    await save({ "Key 1: string": "a", "Key 2: u32": "2", "Value: string": "hello" }, "Saved row");
+    await see("hello", row('["a",2]'));
   });
 
   it("shows a crash that no client saw, and no outbox before the machine has one", async () => {

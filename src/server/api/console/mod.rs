@@ -31,7 +31,7 @@ use super::socket::ClientInfo;
 use crate::proto::DESCRIPTORS;
 
 /// The methods that the page calls, by service. No others are served.
-const METHODS: [(&str, &[&str]); 9] = [
+const METHODS: [(&str, &[&str]); 10] = [
     ("Commands", &["Apply", "Query"]),
     ("Leases", &["List", "Get"]),
     ("Machines", &["List", "Get", "Replicas", "Create"]),
@@ -39,6 +39,7 @@ const METHODS: [(&str, &[&str]); 9] = [
     ("Modules", &["List", "Get", "Push"]),
     ("Nodes", &["Status", "Survey"]),
     ("Outboxes", &["List", "Retry", "Drop", "Pause", "Resume"]),
+    ("Tables", &["Describe", "List", "Read", "Put", "Delete"]),
     ("Users", &["WhoAmI", "Login"]),
     ("Watches", &["Watch"]),
 ];
@@ -46,7 +47,7 @@ const METHODS: [(&str, &[&str]); 9] = [
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The path, type and content of each file of the page.
-const FILES: [(&str, &str, &str); 12] = [
+const FILES: [(&str, &str, &str); 14] = [
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("/console/style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
     ("/console/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
@@ -58,6 +59,8 @@ const FILES: [(&str, &str, &str); 12] = [
     ("/console/main.js", SCRIPT, include_str!("page/main.js")),
     ("/console/modules.js", SCRIPT, include_str!("page/modules.js")),
     ("/console/plot.js", SCRIPT, include_str!("page/plot.js")),
+    ("/console/tables.js", SCRIPT, include_str!("page/tables.js")),
+    ("/console/values.js", SCRIPT, include_str!("page/values.js")),
     ("/console/widgets.js", SCRIPT, include_str!("page/widgets.js")),
 ];
 
@@ -92,7 +95,8 @@ pub fn routes(context: Arc<ServiceContext>, services: Routes) -> Router {
             continue;
         }
         let route = format!("/console/api/{service}/{name}");
-        let path = format!("/statehouse.v1.{service}/{name}").parse().expect("names are valid in a path");
+        let path = format!("/{}/{name}", method.parent_service().full_name());
+        let path = path.parse().expect("names are valid in a path");
         let endpoint =
             Arc::new(Endpoint { context: context.clone(), services: services.clone(), method, path });
         let serve = move |ConnectInfo(client): ConnectInfo<ClientInfo>, request| async move {

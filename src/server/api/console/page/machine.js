@@ -8,6 +8,7 @@ import {
 import { machineState } from "./cluster.js";
 import { functionForms } from "./functions.js";
 import { plot } from "./plot.js";
+import { tables } from "./tables.js";
 import {
   attempt, badge, block, button, card, code, count, dateTime, div, duration, element, facts, field, form,
   heading, hint, input, machinePath, message, notice, pagedTable, showConfirmation, showDialog, size, submit,
@@ -24,13 +25,13 @@ const REDRAW_DELAY_MS = 200;
 // gRPC codes.
 const [PERMISSION_DENIED, RESOURCE_EXHAUSTED] = [7, 8];
 
-export async function machineView(signal, name, tab) {
+export async function machineView(signal, name, tab, item) {
   const machine = await call("Machines/Get", { name });
   const { label } = await call("Modules/Get", { digest: machine.module });
   const isKv = label === "builtin:kv";
   const tabs = [
     ["", "Overview", overview],
-    ["keys", "Keys", isKv ? keys : privateKeys],
+    isKv ? ["keys", "Keys", keys] : ["tables", "Tables", tables],
     ["events", "Events", events],
     ["leases", "Leases and sessions", leases],
     ...(machine.outbox ? [["outbox", "Outbox", outbox]] : []),
@@ -42,7 +43,7 @@ export async function machineView(signal, name, tab) {
   return [
     div("", heading(name), hint(`${label} · ${world(machine.world)} · ${machine.module.slice(0, 12)}`)),
     element("nav", { ariaLabel: "Machine" }, ...links),
-    ...(await content({ name, isKv, signal })),
+    ...(await content({ name, item, isKv, signal })),
   ];
 }
 
@@ -151,11 +152,6 @@ function keys({ name }) {
     list.restart();
   });
   return [div("card", filter, list)];
-}
-
-function privateKeys() {
-  return [div("card", hint("Only machines of builtin:kv list their keys. To read this machine's state, send "
-    + "it a query under “Try a command”. “Events” shows the keys that it has changed."))];
 }
 
 // Passes recent and new events to `receive`, a revision at a time. Resumes after a lost connection.

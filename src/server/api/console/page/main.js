@@ -47,17 +47,18 @@ function logOut() {
   location.reload();
 }
 
-function contentOf(signal, section, name, tab) {
+function contentOf(signal, section, name, tab, item = "") {
   if (section === "modules") return modulesView(signal);
   if (section !== "machines") return clusterView(signal);
-  return name ? machineView(signal, decodeURIComponent(name), tab) : machinesView(signal);
+  if (!name) return machinesView(signal);
+  return machineView(signal, decodeURIComponent(name), tab, decodeURIComponent(item));
 }
 
 async function route() {
   view.abort();
   view = new AbortController();
   const { signal } = view;
-  const [, section = "", name, tab] = location.hash.split("/");
+  const [, section = "", ...rest] = location.hash.split("/");
   for (const link of document.querySelectorAll("header nav a")) {
     link.ariaCurrent = link.hash === `#/${section}` ? "page" : null;
   }
@@ -67,7 +68,7 @@ async function route() {
     if (signal.aborted) return;
     if (enabled && !user) return showLogin();
     account.replaceChildren(user, sessionStorage.getItem("token") ? button("Log out", logOut) : "");
-    content = await contentOf(signal, section, name, tab);
+    content = await contentOf(signal, section, ...rest);
   } catch (error) {
     const title = error.denied ? "Access denied" : "Cannot show this page";
     content = [heading(title), message("bad", error.message), div("row", button("Try again", route))];

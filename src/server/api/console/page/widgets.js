@@ -65,7 +65,7 @@ export function table(columns, emptyText = "None.") {
 }
 
 // A table with pages. `load(after)` returns the `rows` of a page, and `next` if another page follows.
-// `refresh` reloads the page in place, and `restart` goes to the first one.
+// `refresh` updates the page in place, `reload` replaces its rows, and `restart` goes to the first one.
 export function pagedTable(columns, emptyText, load) {
   const [rows, errors] = [table(columns, emptyText), notice()];
   let [cursors, next, latest] = [[], undefined, 0];
@@ -92,7 +92,8 @@ export function pagedTable(columns, emptyText, load) {
   const forward = button("Next", () => next && turn([...cursors, next]));
   const buttons = element("div", { className: "row", hidden: true }, back, forward);
   const whole = div("stack", errors, rows, buttons);
-  return Object.assign(whole, { refresh: () => show(false), restart: () => turn([]) });
+  const reload = () => turn(cursors);
+  return Object.assign(whole, { refresh: () => show(false), reload, restart: () => turn([]) });
 }
 
 // Runs a request that may change something, and shows its error in the notice `result`.
@@ -124,6 +125,7 @@ export function showDialog(title, ...children) {
   dialog.append(element("h2", {}, title), ...children, div("row", button("Close", () => dialog.close())));
   document.querySelector("main").append(dialog);
   dialog.showModal();
+  return dialog;
 }
 
 // Asks before it runs `action`, whose error the dialog shows. The focus begins on Cancel.
