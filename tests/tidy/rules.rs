@@ -27,7 +27,7 @@ const LAYERS: &[&[&[&str]]] = &[
     ],
     &[&["raft"]],
     &[&["storage"]],
-    &[&["trial"], &["wasm", "native_kv"], &["interface"], &["json"]],
+    &[&["trial"], &["wasm", "native_kv"], &["tables"], &["interface"], &["json"]],
     &[&["client"], &["proto", "diagnosis"], &["messages", "access", "address", "tls", "trace"]],
     &[
         &["service"],
@@ -59,7 +59,7 @@ const NODE_LAYERS: &[&[&str]] = &[
     &["threads"],
     &["backups", "balancer"],
     &["cluster"],
-    &["users", "outbox::operator", "upgrades"],
+    &["users", "outbox::operator", "upgrades", "tables"],
     &["report"],
     &["machines", "leases", "watches", "consistency", "health", "outbox::delivery"],
     &["modules"],

@@ -3,7 +3,7 @@
 //! # Layout
 //! - `outbox`, `versions`, `message_effects`: reports on outboxes, upgrades, and lost or repeated messages
 //! - `divergence`: reports on replicas that differ; `watch_filter`: the filter of a watch
-//! - `backup`, `backup_steps`: the messages and steps of backups
+//! - `backup`, `backup_steps`: the messages and steps of backups; `tables`: the messages about tables
 
 pub mod backup;
 #[cfg(feature = "server")]
@@ -11,6 +11,7 @@ pub mod backup_steps;
 pub mod divergence;
 mod message_effects;
 mod outbox;
+pub mod tables;
 mod versions;
 pub mod watch_filter;
 

@@ -12,6 +12,8 @@ mod members;
 pub mod status;
 pub mod watches;
 
+pub use crate::messages::tables;
+
 /// The package `statehouse.backup.v1`, at the path where the generated services look for it.
 mod backup {
     pub use crate::messages::backup as v1;

@@ -64,6 +64,7 @@ use crate::fd_limit::ConnectionLimit;
 use crate::id::Digest;
 use crate::node::Node;
 use crate::proto::convert::parse_digest;
+use crate::proto::tables::tables_server::TablesServer;
 use crate::proto::v1::backups_server::BackupsServer;
 use crate::proto::v1::balancing_server::BalancingServer;
 use crate::proto::v1::commands_server::CommandsServer;
@@ -467,6 +468,7 @@ fn services(context: &Arc<ServiceContext>) -> Result<Routes, Error> {
     let replays = ReplaysServer::new(grpc::replays::ReplaysService(context.clone()));
     let rehearsals = RehearsalsServer::new(grpc::rehearsals::RehearsalsService(context.clone()));
     let sessions = SessionsServer::new(grpc::sessions::SessionsService(context.clone()));
+    let tables = TablesServer::new(grpc::tables::TablesService(context.clone()));
     let users = UsersServer::new(UsersService(context.clone()));
     let watches = WatchesServer::new(grpc::watches::WatchesService(context.clone()));
     let (reflection, old_reflection) = reflection().map_err(|e| {
@@ -491,6 +493,7 @@ fn services(context: &Arc<ServiceContext>) -> Result<Routes, Error> {
         .add_service(replays.accept_compressed(Gzip))
         .add_service(rehearsals.max_decoding_message_size(message_bytes_max).accept_compressed(Gzip))
         .add_service(sessions.accept_compressed(Gzip))
+        .add_service(tables.max_decoding_message_size(message_bytes_max).accept_compressed(Gzip))
         .add_service(users.accept_compressed(Gzip))
         .add_service(watches.accept_compressed(Gzip))
         .add_service(UntilStop::new(reflection, context, stopped))

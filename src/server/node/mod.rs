@@ -13,7 +13,7 @@
 //! - `backups`: backups, restores and recoveries; `balancer`: moves leaders and replicas between nodes
 //! - `cluster`: adds and removes nodes, and moves replicas to where the catalog wants them
 //! - `users`: users, roles and their limits; `upgrades`: rehearsals, guards, rollbacks and replay files;
-//!   `outbox::operator`: operators' changes of outboxes and destinations
+//!   `outbox::operator`: operators' changes of outboxes and destinations; `tables`: their access to rows
 //! - `report`: the status of nodes and replicas
 //! - `machines`: creates, upgrades and deletes machines; [`leases`], with sessions; [`watches`];
 //!   `consistency`: compares and repairs replicas; `health`: health checks;
@@ -66,6 +66,7 @@ mod rpc;
 #[cfg(test)]
 mod simulation;
 mod startup;
+mod tables;
 mod threads;
 mod upgrades;
 mod upkeep;
@@ -82,4 +83,5 @@ pub(crate) use self::modules::Deletion;
 pub use self::outbox::operator::Repair;
 pub use self::outbox::operator::destinations::origin;
 pub(crate) use self::router::stream_order::StreamOrder;
-pub(crate) use self::rpc::{ReplayAnswer, ReplayQuery};
+pub(crate) use self::rpc::{ReplayAnswer, ReplayQuery, TablesAnswer, TablesQuery};
+pub(crate) use self::tables::TableWrite;

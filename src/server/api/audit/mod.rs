@@ -370,6 +370,11 @@ pub fn note_keys<'k>(keys: impl IntoIterator<Item = Keys<'k>>) {
     }
 }
 
+/// Notes the JSON of the keys whose rows the current request writes, also if other keys are not wanted.
+pub fn note_row_keys<'k>(keys: impl Iterator<Item = &'k str>) {
+    note(|about| keys.for_each(|key| about.add(Keys::named(key.as_bytes(), b""))));
+}
+
 impl About {
     fn add(&mut self, keys: Keys<'_>) {
         let end = if let End::Before(end) = keys.end { end } else { &[] };

@@ -66,6 +66,7 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
             // A preview lists keys, so the audit log has it as it has a change.
             (Need::OfMachine, &["PreviewRollback", "Rollback", "Confirm"], &["History"]),
             (Need::OfMachine, &[], &["DescribeRollback", "PreviewDelete"]),
+            (Need::OfMachine, &["UpgradeWithDataLoss", "RollbackWithDataLoss"], &["CompareTables"]),
             (Need::NewMachine, &["Create"], &[]),
             (ADMINISTER, &["Reseed"], &["Explain"]),
         ],
@@ -98,6 +99,15 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
     ("statehouse.v1.Replays", &[(Need::OfMachine, &["Record"], &[])]),
     // A rehearsal shows a machine's data, so the audit log has its start as it has a change.
     ("statehouse.v1.Rehearsals", &[(Need::OfMachine, &["Start"], &["Poll", "Stop"])]),
+    // An export shows all of a table, so the audit log has its snapshot as it has a change.
+    (
+        "statehouse.tables.v1.Tables",
+        &[(
+            Need::OfMachine,
+            &["Put", "Delete", "Reindex", "OpenSnapshot"],
+            &["Describe", "List", "Read", "CloseSnapshot"],
+        )],
+    ),
     ("statehouse.v1.Destinations", &[(ADMINISTER, &["Set", "Rotate", "Remove"], &["List"])]),
     ("statehouse.v1.Backups", &[(ADMINISTER, &["Import"], &["Export", "ReadAccounts"])]),
     ("statehouse.v1.Nodes", &[(Need::User, &[], &["Status"]), (MONITOR, &[], &["Survey"])]),

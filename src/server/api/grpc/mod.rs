@@ -14,4 +14,5 @@ pub(super) mod outboxes;
 pub(super) mod rehearsals;
 pub(super) mod replays;
 pub(super) mod sessions;
+pub(super) mod tables;
 pub(super) mod watches;

@@ -198,10 +198,9 @@ impl NodeParts {
                 Ok(RpcResult::Explained(self.consistency.explain_here(GroupId(group)).await?))
             }
             RpcMethod::Accounts(query) => Box::pin(self.router.accounts_here(query)).await,
+            RpcMethod::Tables(call) => Box::pin(self.tables.answer(*call)).await,
             RpcMethod::Watch(words) => self.watches.watch_for_other(words).await,
-            RpcMethod::Compare(question) => {
-                Ok(RpcResult::Compared(self.consistency.compare_here(question).await?))
-            }
+            RpcMethod::Compare(query) => self.consistency.compare_here(query).await.map(RpcResult::Compared),
             RpcMethod::Settings(LogPosition { group, index }) => {
                 Ok(RpcResult::Settings(self.router.settings_here(GroupId(group), Index(index)).await?))
             }

@@ -14,6 +14,7 @@ mod outboxes;
 mod rehearsals;
 mod replays;
 mod status;
+mod tables;
 mod users;
 mod versions;
 
@@ -363,6 +364,7 @@ impl Node {
             lifecycle.spawn(parts.backups.clone().discard_interrupted_restores()),
             lifecycle.spawn_to_end(parts.reconciler.clone().run()),
             lifecycle.spawn(parts.backups.transfers.clone().expire()),
+            lifecycle.spawn(parts.tables.snapshots.clone().expire()),
             lifecycle.spawn(parts.leases.clone().end_leases()),
             lifecycle.spawn(parts.membership.clone().raise_version()),
             lifecycle.spawn(parts.disk_upkeep.clone().finish_compactions()),
@@ -390,6 +392,7 @@ impl Node {
             }
         }
         self.parts.backups.transfers.end_all();
+        self.parts.tables.snapshots.close_all();
         if let Some(net) = &self.parts.base.context.net {
             net.shutdown().await;
         }

@@ -12,7 +12,7 @@ use crate::machine::idempotency::key::IdempotencyKey;
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::quota::Quota;
 use crate::machine::settings::InForce;
-use crate::machine::versions;
+use crate::machine::{table_editor, versions};
 use crate::messages::Applied;
 
 impl Router {
@@ -32,7 +32,10 @@ impl Router {
         let settings =
             machine.replica().map(|replica| replica.read_state().applied.settings).unwrap_or_default();
         let (name, limits) = (&machine.record.name, settings.in_force());
-        let charged = operation.quota.as_deref().map(|quota| (operation.user.clone(), *quota));
+        let charged = operation
+            .quota
+            .as_deref()
+            .map(|quota| (table_editor::shown(&operation.user).into_owned(), *quota));
         let error = session_error(*code, name, operation.numbered.as_ref(), &limits)
             .or_else(|| key_error(*code, name, operation, &limits));
         match error.or_else(|| over_quota(*code, name, charged)) {
@@ -92,7 +95,7 @@ fn session_error(
 /// Returns the error for a code about the key of `operation`, `None` for other codes.
 fn key_error(code: HostCode, machine: &str, operation: &Operation, limits: &InForce) -> Option<Error> {
     let Operation { user, quota, .. } = operation;
-    let key = IdempotencyKey::of(operation).text;
+    let (user, key) = (table_editor::shown(user), IdempotencyKey::of(operation).text);
     match code {
         HostCode::KeyReused => Some(Error::KeyReused(format!(
             "the idempotency key {key:?} was used for another command to {machine:?}, so this one was not \

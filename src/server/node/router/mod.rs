@@ -53,6 +53,7 @@ use crate::catalog::MachineRecord;
 use crate::error::{Error, RATE_UNIT};
 use crate::id::{GroupId, NodeId};
 use crate::machine::batch::{Act, Operation};
+use crate::machine::table_editor;
 use crate::messages::Applied;
 use crate::net::RpcError;
 use crate::raft::Role;
@@ -161,7 +162,8 @@ impl Router {
     pub fn with_user(&self, requester: &Requester, group: GroupId, operation: Operation) -> Operation {
         let user = requester.name();
         let is_charged = !user.is_empty() && group != GroupId::CATALOG && operation.is_charged();
-        let quota = if is_charged { self.catalog.quota_of(user).map(Box::new) } else { None };
+        let payer = table_editor::editor_of(user).unwrap_or(user);
+        let quota = if is_charged { self.catalog.quota_of(payer).map(Box::new) } else { None };
         Operation { user: user.to_owned(), quota, ..operation }
     }
 

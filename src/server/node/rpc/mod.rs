@@ -6,6 +6,7 @@ mod modules;
 mod outbox;
 mod rehearsal;
 mod replay;
+mod tables;
 mod versions;
 mod watch;
 
@@ -18,8 +19,9 @@ pub use self::modules::{ModuleFinding, ModuleFindings, ModuleSurvey, SurveyStage
 pub use self::outbox::{EntryQuery, OutboxAnswer, OutboxPart, OutboxQuery, SweepQuery};
 pub use self::rehearsal::{RehearsalAnswer, RehearsalCall, RehearsalOrder, RehearsalPoll, RehearsalStep};
 pub use self::replay::{ReplayAnswer, ReplayQuery};
+pub use self::tables::{TablesAnswer, TablesCall, TablesQuery};
 pub(crate) use self::versions::LocalEffects;
-pub use self::versions::{EffectsOf, VersionsAnswer, VersionsQuery};
+pub use self::versions::{DataAnswer, DataQuery, EffectsOf, VersionsAnswer, VersionsQuery};
 pub use self::watch::{WatchPoll, WatchPollResponse};
 use crate::entry::Membership;
 use crate::error::{Error, Fault};
@@ -52,7 +54,7 @@ pub struct RpcRequest {
     /// The method; `None` if a newer version sent one that is not known here.
     #[prost(
         oneof = "RpcMethod",
-        tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,20,21,22,23,24,25,26,27,28,29,40"
+        tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,20,21,22,23,24,25,26,27,28,29,40,41"
     )]
     pub question: Option<RpcMethod>,
 }
@@ -150,6 +152,9 @@ pub enum RpcMethod {
     /// Read the accounts that machines keep of their messages. From cluster version 9 on.
     #[prost(message, tag = "40")]
     Accounts(AccountsQuery),
+    /// Read tables from the receiver's replica, or from its snapshot. From cluster version 9 on.
+    #[prost(message, tag = "41")]
+    Tables(Box<TablesCall>),
 }
 
 /// The parameters of [`RpcMethod::Leases`].
@@ -397,7 +402,7 @@ impl SnapshotOffer {
 #[derive(Clone, PartialEq, Message)]
 pub struct RpcResponse {
     /// The result; `None` if a newer version sent one that is not known here.
-    #[prost(oneof = "RpcResult", tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,40")]
+    #[prost(oneof = "RpcResult", tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,40,41")]
     pub answer: Option<RpcResult>,
 }
 
@@ -464,6 +469,9 @@ pub enum RpcResult {
     /// The accounts of a machine, or the machines that have some.
     #[prost(message, tag = "40")]
     Accounts(Box<AccountsAnswer>),
+    /// The tables of a machine, or some of their rows.
+    #[prost(message, tag = "41")]
+    Tables(Box<TablesAnswer>),
 }
 
 /// An error that is sent to another node.
@@ -603,6 +611,11 @@ impl RpcResult {
     /// The answer to [`RpcMethod::Versions`].
     pub fn versions(self) -> Result<VersionsAnswer, Error> {
         if let RpcResult::Versions(answer) = self { Ok(*answer) } else { Err(not_understood()) }
+    }
+
+    /// The answer to [`RpcMethod::Tables`].
+    pub fn tables(self) -> Result<TablesAnswer, Error> {
+        if let RpcResult::Tables(answer) = self { Ok(*answer) } else { Err(not_understood()) }
     }
 
     /// The answer to [`RpcMethod::Replay`].
