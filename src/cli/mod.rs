@@ -8,6 +8,7 @@
 //! - `serve`, `dev`: run a node; `lifecycle`: ties its start and stop to signals; `soak`: runs a cluster
 //!   under churn
 //! - `users`: users, their roles and their tokens
+//! - `table`: the rows of typed machines
 //! - `balance`: the moves of leaders and replicas between nodes
 //! - `outbox`, `destination`: timers, messages and webhooks, and the addresses of webhooks
 //! - `module`, `machine`, `member`, `call`, `apply`, `query`, `kv`, `lease`, `session`, `watch`, `status`,
@@ -56,6 +57,7 @@ mod settings;
 mod signals;
 mod soak;
 mod status;
+mod table;
 mod telemetry;
 mod tls;
 mod typed;
@@ -178,6 +180,8 @@ enum Command {
     Query(query::Query),
     #[command(subcommand)]
     Client(generate::ClientCommand),
+    #[command(subcommand)]
+    Table(table::TableCommand),
     Kv(kv::Kv),
     #[command(subcommand)]
     Session(session::SessionCommand),
@@ -325,6 +329,7 @@ impl Command {
             Command::Query(command) => command.run(global).await?,
             Command::Client(command) => command.run(global).await?,
             Command::Kv(command) => return command.run(global).await,
+            Command::Table(command) => command.run(global).await?,
             Command::Lease(command) => command.run(global).await?,
             Command::Outbox(command) => command.run(global).await?,
             Command::Destination(command) => command.run(global).await?,

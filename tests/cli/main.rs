@@ -29,6 +29,7 @@ mod repetitions;
 mod replication;
 mod sessions;
 mod stock_toolchains;
+mod tables;
 mod terminal;
 #[path = "../../src/runtime/wasm/testing/text.rs"]
 #[expect(dead_code, reason = "the tests inside the crate use the rest of it")]

@@ -32,7 +32,8 @@ pub fn interrupt(command: &mut Command, address: &str, response: i64) -> bool {
     left.load(Ordering::SeqCst) <= 0
 }
 
-fn connect(mut client: TcpStream, mut node: TcpStream, left: Arc<AtomicI64>) -> io::Result<()> {
+/// Joins a client to a node. The response that brings `left` to zero never ends.
+pub fn connect(mut client: TcpStream, mut node: TcpStream, left: Arc<AtomicI64>) -> io::Result<()> {
     client.set_nonblocking(false)?;
     client.set_nodelay(true)?;
     node.set_nodelay(true)?;

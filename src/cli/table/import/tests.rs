@@ -1,0 +1,221 @@
+//! Files as people and spreadsheets write them, and exports that are imported again.
+
+use clap::Parser;
+
+use super::*;
+use crate::cli::table::export::encode;
+use crate::interface::json_string;
+use crate::messages::tables::Row;
+use crate::tables::{Description, TableDescription};
+
+#[derive(Parser)]
+struct Flags {
+    #[command(flatten)]
+    shape: FileShape,
+}
+
+fn table(key: &str, value: &str) -> TableDescription {
+    let table = format!(r#"{{"name":"t","key":{key},"versions":[{{"version":1,"type":{value}}}]}}"#);
+    Description::parse(&format!(r#"{{"format":1,"tables":[{table}]}}"#)).unwrap().tables.remove(0)
+}
+
+fn people() -> TableDescription {
+    let fields = r#"{"name":"full-name","type":"string"},{"name":"age","type":"u8","default":0}"#;
+    table(r#""u32""#, &format!(r#"{{"record":[{fields}]}}"#))
+}
+
+fn read(table: &TableDescription, file: impl Into<Vec<u8>>, flags: &str) -> Result<Vec<KeyValue>, String> {
+    let Flags { shape } = Flags::parse_from(format!("import {flags}").split_whitespace());
+    let (columns, mut rows, file) = (RowColumns::of(table), Vec::new(), io::Cursor::new(file.into()));
+    let mut source = shape.open(Box::new(file), &columns)?;
+    while let Some((_, row)) = source.next_row()? {
+        rows.push(row?);
+    }
+    Ok(rows)
+}
+
+#[test]
+fn all_shapes_of_a_file_give_the_same_rows() {
+    let expected = Ok(vec![KeyValue { key: "7".into(), value: r#"{"full-name":"Zoë","age":30}"#.into() }]);
+    for (file, flags) in [
+        ("key,full-name,age\n7,Zoë,30", ""),
+        ("\u{feff}Age;Full Name;KEY\r\n\r\n;;\r\n30,00;\"Zoë\";7\r\n", ""),
+        ("sep=:\nkey:full_name:age\n7:Zoë:30\n", ""),
+        ("People, by age\r\r\tkey\tfullName\t\tage\t\r\t7\tZoë\t\t30\t\r", ""),
+        ("key, full-name, age\n7, Zoë, 30\n", ""),
+        ("Id,full-name,age,Notes\n7,Zoë,30,x\n", "--key id --ignore notes"),
+        (r#"{"key":7,"value":{"age":30,"full-name":"Zoë"}}"#, ""),
+        ("[\n {\"key\": 7,\n \"full_name\": \"Zoë\", \"age\": 30}\n]", ""),
+        (r#"{"id":7,"fullName":"Zoë","age":30,"notes":"}\""}"#, "--key id --ignore notes"),
+    ] {
+        assert_eq!(read(&people(), file, flags), expected, "{file}");
+        for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+            assert_eq!(
+                read(&people(), Vec::from_iter(file.encode_utf16().flat_map(unit)), flags),
+                expected,
+                "{file}"
+            );
+        }
+    }
+    let windows = *b"key,full-name,age\n7,Zo\xeb,30";
+    assert!(read(&people(), windows, "").unwrap_err().starts_with("line 2: the text is not UTF-8"));
+    assert_eq!(read(&people(), windows, "--encoding windows-1252"), expected);
+}
+
+#[test]
+fn a_fault_is_named_with_its_place() {
+    for (file, fault) in [
+        ("key,full-name,age\r\n1,\"a\r\nb\",1\r\n\r\n2,c,300\r\n", "line 5, column 3 (age): expected u8"),
+        ("key,full-name\n1,\"a\n2,b\n", "line 2, column 2: the quote"),
+        ("key,full-name\n1,\"a\n2,\"b\"\n", "line 2, column 2: the quote"),
+        ("key,full-name\n1,a,b\n", "line 2, column 3: the header has no name"),
+        ("key,full-name,age\n1,a", "line 2, column 3 (age): expected u8, but the line ends"),
+        ("key,full-name\n,a", "expected a key"),
+        ("1,a\nkey,full-name\n", "line 1 looks like a row"),
+        ("1,a\n", "header with the table's columns: key, full-name, age"),
+        ("full-name\na", "--first-id N"),
+        ("key,full-name,agee\n", "--ignore \"agee\""),
+        ("key,full-name,Full Name\n", "columns 2 and 3"),
+        ("key,age\n", "add the column `full-name`"),
+        ("key,full-name\nerror: this export is incomplete\n", "line 2: the export"),
+        ("{\"key\":1,\"full-name\":\"\"}\nerror: this export is incomplete\n", "line 2: the export"),
+        ("[{\"key\":1,\"full-name\":\"\"}", "ends before the `]`"),
+        ("\n{\"key\":1,\"full-name\":\"", "line 2: the object lacks"),
+        ("{\"full-name\":\"\"}", "--key NAME"),
+    ] {
+        let found = read(&people(), file, "").unwrap_err();
+        assert!(found.contains(fault), "{file}: {found}");
+    }
+    for cells in ["1.234\n2,\"1,5\"", "\"1,5\"\n2,1.234"] {
+        let mixed = read(&table("\"u8\"", "\"f64\""), format!("key,value\n1,{cells}"), "");
+        assert!(mixed.unwrap_err().contains("--decimal"));
+    }
+}
+
+#[test]
+fn a_local_value_is_read_exactly_or_refused_with_its_remedy() {
+    for (ty, cell, flags, expected) in [
+        ("bool", "TRUE", "", Ok("true")),
+        ("decimal", "-1.234,50", "", Ok("-1234.50")),
+        ("decimal", "1,234.50", "", Ok("1234.50")),
+        ("decimal", "0,125", "", Ok("0.125")),
+        ("decimal", "1.234", "", Err("--decimal")),
+        ("decimal", "1.234", "--decimal comma", Ok("1234")),
+        ("decimal", "1.5", "--decimal comma", Err("does not fit")),
+        ("u64", "1,000", "", Err("--decimal")),
+        ("u64", "1\u{a0}000", "", Ok("1000")),
+        ("u64", "1,5", "", Err("expected u64")),
+        ("u64", "1.23E+15", "", Err("rounded")),
+        ("u64", "1,23E+15", "--allow-exponents", Ok("1230000000000000")),
+        ("decimal", "-1.50E-05", "--allow-exponents", Ok("-0.0000150")),
+        ("date", "5-Oct-2027", "", Ok("2027-10-05")),
+        ("date", "5 Oct 27", "", Err("four digits")),
+        ("timestamp", "August 5, 2027 1:00 PM -01:00", "", Ok("2027-08-05T14:00:00Z")),
+        ("f64", "1,234E+3", "", Ok("1234")),
+        ("date", "31.1.2027 00:00", "", Ok("2027-01-31")),
+        ("date", "2027-01-31 10:00", "", Err("expected date")),
+        ("date", "01/02/2027", "", Err("--date-order")),
+        ("date", "01/02/2027", "--date-order mdy", Ok("2027-01-02")),
+        ("date", "31/01/27", "", Err("four digits")),
+        ("timestamp", "2027-01-31 10:00", "", Err("--utc-offset")),
+        ("timestamp", "1/31/2027 12:30 AM", "--utc-offset -05:00", Ok("2027-01-31T05:30:00Z")),
+        ("timestamp", "2027-01-31 10:00:00+01", "--utc-offset UTC", Ok("2027-01-31T09:00:00Z")),
+        ("string", "'t Hooft", "", Ok("'t Hooft")),
+    ] {
+        match (read(&table("\"u8\"", &json_string(ty)), format!("key;value\n1;{cell}"), flags), expected) {
+            (Ok(rows), Ok(value)) => assert_eq!(rows[0].value.trim_matches('"'), value),
+            (Err(found), Err(fault)) => assert!(found.contains(fault), "{cell}: {found}"),
+            (found, _) => panic!("{cell}: {found:?}"),
+        }
+    }
+}
+
+/// Pieces of text that mean something to CSV, JSON or a spreadsheet, between bars.
+const PIECES: &str = "=x|+x|-x|@x|'|\"| |\t|\r|\n|,|;|\\|{|é|\u{feff}|\0|null|key|value|sep=|1.234";
+/// Types with some of their values.
+const SAMPLES: [(&str, &[&str]); 11] = [
+    ("\"s64\"", &["-9223372036854775808", "0", "1000"]),
+    ("\"f64\"", &["1.234", "-0.0", "1e21", "-1.234e-7", "\"-Infinity\"", "\"NaN\""]),
+    ("\"decimal\"", &["1.000", "-12.50", "0"]),
+    ("\"bytes\"", &["\"\"", "\"+w==\""]),
+    ("\"char\"", &["\" \"", "\"'\"", "\"=\"", "\"\\n\""]),
+    ("\"bool\"", &["true", "false"]),
+    ("\"date\"", &["\"0001-02-03\""]),
+    ("\"timestamp\"", &["\"2027-01-02T03:04:05.000006Z\""]),
+    ("\"any\"", &["\"1\"", "-1", "{}"]),
+    (r#"{"map":["string","u8"]}"#, &["{}", r#"{"b;=x":1,"a":2}"#]),
+    (r#"{"variant":[{"name":"null"},{"name":"b","type":"u8"}]}"#, &["\"null\"", r#"{"b":1}"#]),
+];
+
+struct Generator(blake3::OutputReader);
+
+impl Generator {
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        let mut byte = [0];
+        self.0.fill(&mut byte);
+        choices[usize::from(byte[0]) % choices.len()]
+    }
+
+    fn text(&mut self) -> String {
+        let (pieces, length) = (Vec::from_iter(PIECES.split('|')), self.pick(&[0, 1, 2, 3, 6]));
+        json_string(&String::from_iter((0..length).map(|_| self.pick(&pieces))))
+    }
+
+    /// A type, and a value for each of eight rows.
+    fn typed(&mut self, depth: u32) -> (String, [String; 8]) {
+        let (ty, values): (String, [String; 8]) = match self.pick(&[0, 1, 2]) {
+            0 if depth < 2 => {
+                let fields =
+                    [self.pick(&["key", "a-b"]), "value", "ab"].map(|name| (name, self.typed(depth + 1)));
+                let types =
+                    fields.each_ref().map(|(name, (ty, _))| format!(r#"{{"name":"{name}","type":{ty}}}"#));
+                let members = |at: usize| {
+                    fields.each_ref().map(|(name, (_, values))| format!("\"{name}\":{}", values[at]))
+                };
+                (
+                    format!(r#"{{"record":[{}]}}"#, types.join(",")),
+                    std::array::from_fn(|at| format!("{{{}}}", members(at).join(","))),
+                )
+            }
+            1 => {
+                let (ty, values) = self.pick(&SAMPLES);
+                (ty.to_owned(), std::array::from_fn(|_| self.pick(values).to_owned()))
+            }
+            _ => ("\"string\"".to_owned(), std::array::from_fn(|_| self.text())),
+        };
+        match self.pick(&[true, false, false]) {
+            true => (
+                format!(r#"{{"option":{ty}}}"#),
+                values.map(|value| self.pick(&[value.as_str(), "null"]).to_owned()),
+            ),
+            false => (ty, values),
+        }
+    }
+}
+
+#[test]
+fn every_export_imports_to_the_same_rows_and_has_no_formula() {
+    for seed in 0..300_u32 {
+        let mut generator = Generator(blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof());
+        let ((ty, values), is_tuple) = (generator.typed(0), generator.pick(&[true, false]));
+        let table = table(if is_tuple { r#"{"tuple":["string","s8"]}"# } else { "\"string\"" }, &ty);
+        let pairs = values.map(|value| KeyValue {
+            key: if is_tuple { format!("[{},-1]", generator.text()) } else { generator.text() },
+            value: table.value().canonical(&value).unwrap(),
+        });
+        let rows = pairs.clone().map(|KeyValue { key, value }| Row { key, value, ..Row::default() });
+        for format in [RowFormat::Jsonl, RowFormat::Csv] {
+            let file =
+                String::from_utf8(encode(format, &RowColumns::of(&table), &rows, true).unwrap()).unwrap();
+            assert_eq!(read(&table, file.as_str(), ""), Ok(pairs.to_vec()), "seed {seed}: {file}");
+            for delimiter in b",;\t".iter().filter(|_| format == RowFormat::Csv) {
+                for record in csv_records::parser(*delimiter).from_reader(file.as_bytes()).into_records() {
+                    let is_formula = |cell: &str| {
+                        cell.trim_start().starts_with(['=', '+', '-', '@']) && cell.parse::<f64>().is_err()
+                    };
+                    assert!(!record.unwrap().iter().any(is_formula), "seed {seed}: {file}");
+                }
+            }
+        }
+    }
+}
