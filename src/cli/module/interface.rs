@@ -21,6 +21,8 @@ use crate::wasm::validate::{self, Limits, inspect};
         statehouse module embed bank.wasm --interface interface.wit --tables tables.json\n  \
         statehouse module embed bank.wasm --interface interface.wit --out bank.component.wasm"
 )]
+#[command(override_usage = "statehouse module embed [OPTIONS] --interface <FILE> <FILE>\n       \
+        statehouse module embed [OPTIONS] --tables <FILE> <FILE>")]
 pub struct Embed {
     /// The component, or a core module that carries component metadata
     file: PathBuf,
