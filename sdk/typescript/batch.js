@@ -3,6 +3,7 @@
 
 import { until } from "./abort.js";
 import { ForeignResponse, problemOf } from "./connection.js";
+import { concat } from "./json.js";
 
 /** @import { Signal } from "./abort.js" */
 /** @import { Answer, Request } from "./connection.js" */
@@ -158,17 +159,6 @@ async function distribute(response, members) {
     chunks = [bytes];
   }
   if (unanswered.size > 0) throw new Error("the response to a batch ended without an answer");
-}
-
-/** @param {Uint8Array[]} parts */
-function concat(parts) {
-  const whole = new Uint8Array(parts.reduce((length, part) => length + part.length, 0));
-  let at = 0;
-  for (const part of parts) {
-    whole.set(part, at);
-    at += part.length;
-  }
-  return whole;
 }
 
 /**

@@ -1,6 +1,7 @@
 // Sends HTTP requests to the nodes of a cluster: failover, backoff, deadlines and logins.
 
 import { Scope, Timeout, sleep, until } from "./abort.js";
+import { isDirect, sendDirectly } from "./direct.js";
 import { DuplicateError, IndexNotReadyError, StatehouseError } from "./errors.js";
 import { show } from "./json.js";
 
@@ -152,6 +153,18 @@ function baseUrl(address) {
   return text.replace(/\/+$/, "");
 }
 
+/**
+ * @param {Request} request
+ * @param {string | undefined} token
+ */
+function headersOf({ body, headers: own }, token) {
+  const headers = { ...own };
+  if (token !== undefined) headers["Authorization"] = `Bearer ${token}`.trimEnd();
+  if (body !== undefined)
+    headers["Content-Type"] = typeof body === "string" ? "application/json" : "application/octet-stream";
+  return headers;
+}
+
 /** The attempts of one call, and what they have shown. */
 export class Attempts {
   /** Whether an attempt may have been applied. Queries never set it. */
@@ -298,6 +311,8 @@ export class Connection {
       return response;
     };
     const sendAlone = async () => {
+      if (!this.#fetch && isDirect(request))
+        return await sendDirectly(address + path, request, headersOf(request, token), scope);
       const response = await open();
       const bytes = new Uint8Array(await response.arrayBuffer());
       return { status: response.status, index: response.headers.get("Statehouse-Index"), bytes };
@@ -338,12 +353,9 @@ export class Connection {
    * @param {Request} request
    * @param {AbortSignal} signal
    */
-  #transmit(address, token, { method, path, body, headers: own }, signal) {
-    const headers = new Headers(own);
-    if (token !== undefined) headers.set("Authorization", `Bearer ${token}`);
-    if (body !== undefined) {
-      headers.set("Content-Type", typeof body === "string" ? "application/json" : "application/octet-stream");
-    }
+  #transmit(address, token, request, signal) {
+    const { method, path, body } = request;
+    const headers = new Headers(headersOf(request, token));
     /** @type {Fetch} */
     const send = this.#fetch ?? fetch;
     return send(address + path, { method, headers, body, signal, redirect: "manual" });

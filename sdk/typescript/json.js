@@ -336,3 +336,14 @@ export function formatF32(value) {
 export function compareTexts(a, b) {
   return a === b ? 0 : textToBinary(a) < textToBinary(b) ? -1 : 1;
 }
+
+/** @param {Uint8Array[]} parts */
+export function concat(parts) {
+  const whole = new Uint8Array(parts.reduce((length, part) => length + part.length, 0));
+  let at = 0;
+  for (const part of parts) {
+    whole.set(part, at);
+    at += part.length;
+  }
+  return whole;
+}

@@ -44,7 +44,12 @@ async function connect(context, ...faults) {
     if (fault !== "slow") response.end();
   });
   await once(server.listen(0, "127.0.0.1"), "listening");
-  const client = new Client({ addresses: `127.0.0.1:${server.address().port}`, machine: "m" });
+  const client = new Client({
+    addresses: `127.0.0.1:${server.address().port}`,
+    machine: "m",
+    timeoutMs: 120_000,
+    attemptTimeoutMs: 60_000,
+  });
   context.after(() => client.close().then(() => server.close().closeAllConnections()));
   const apply = (body, options) =>
     client.applyBytes(body, { idempotencyKey: "k", ...options }).then(Buffer.from);

@@ -496,3 +496,35 @@ test("a duplicate and an incomplete index are typed errors, which settle earlier
   });
   await assert.rejects(add(), { name: "IndexNotReadyError", reason: "INDEX_NOT_READY", applied: "no" });
 });
+
+test("a call bypasses `fetch` in Node, unless the program has replaced it or its dispatcher", async (context) => {
+  const { add, sent } = await cluster(context, () => {}, { token: "secret\n" });
+  await add();
+  const { mock } = context.mock.method(globalThis, "fetch");
+  await add();
+  mock.restore();
+  const names = Object.getOwnPropertySymbols(globalThis).filter((name) =>
+    name.description?.startsWith("undici.globalDispatcher"),
+  );
+  for (const name of names) {
+    const builtIn = globalThis[name];
+    globalThis[name] = { dispatch: (...values) => builtIn.dispatch(...values) };
+    context.after(() => Reflect.set(globalThis, name, builtIn));
+  }
+  await add();
+  assert.deepEqual(
+    sent("add", "headers").map((headers) => "sec-fetch-mode" in headers),
+    [!process.getBuiltinModule, true, true],
+  );
+  for (const { authorization } of sent("add", "headers")) assert.equal(authorization, "Bearer secret");
+});
+
+test("a command whose answer breaks off is sent again with its number", async (context) => {
+  const breakOff = (response) =>
+    response
+      .writeHead(200, { "Statehouse-Index": "9", "Content-Length": "2" })
+      .write("4", () => response.destroy());
+  const { add, sent } = await cluster(context, script("add", breakOff));
+  assert.equal(await add(), 42);
+  assert.deepEqual(sent("add"), ["1 1 0", "1 1 0"]);
+});

@@ -87,6 +87,7 @@ const CLIENT_LIBRARY: &[File] = &[
     library!("codec.js"),
     library!("connection.js"),
     library!("decimal.js"),
+    library!("direct.js"),
     library!("errors.js"),
     library!("everyday.js"),
     library!("json.js"),

@@ -1,0 +1,88 @@
+// Sends single requests with Node's own HTTP client, which takes a fraction of the time of its `fetch`. It has no
+// `import` of that client, so browsers and their bundlers are not affected.
+
+import { concat } from "./json.js";
+
+/** @import { Scope } from "./abort.js" */
+/** @import { Answer, Request } from "./connection.js" */
+
+/** An unused connection is closed before a proxy is likely to close it. */
+const IDLE_MS = 4000;
+const DISPATCHERS = [1, 2].map((version) => Symbol.for(`undici.globalDispatcher.${version}`));
+const process = Reflect.get(globalThis, "process");
+const builtInFetch = String(globalThis.fetch).includes("internal/deps/undici") ? globalThis.fetch : undefined;
+
+/**
+ * The connections of all clients, by protocol.
+ * @type {Record<string, unknown>}
+ */
+const agents = {};
+/** @type {WeakMap<object, boolean>} */
+const builtInDispatchers = new WeakMap();
+
+/**
+ * Whether `fetch` has only the dispatcher that Node creates, whose class differs from that of the package undici.
+ * @param {symbol} name
+ */
+function isBuiltIn(name) {
+  const dispatcher = Reflect.get(globalThis, name);
+  if (!dispatcher) return true;
+  if (!builtInDispatchers.has(dispatcher)) {
+    const isComposed = dispatcher.dispatch !== Object.getPrototypeOf(dispatcher)?.dispatch;
+    builtInDispatchers.set(
+      dispatcher,
+      !isComposed && String(dispatcher.constructor).includes('(this, "Agent")'),
+    );
+  }
+  return builtInDispatchers.get(dispatcher);
+}
+
+/**
+ * Whether a request may bypass `fetch`. It may not if the program has given `fetch` a proxy or a mock.
+ * @param {Request} request
+ */
+export function isDirect({ body = "" }) {
+  const isPlain = typeof body === "string" || body instanceof Uint8Array;
+  return (
+    isPlain &&
+    builtInFetch &&
+    globalThis.fetch === builtInFetch &&
+    "getBuiltinModule" in process &&
+    DISPATCHERS.every(isBuiltIn)
+  );
+}
+
+/**
+ * @param {string} url
+ * @param {Request} request
+ * @param {Record<string, string>} headers
+ * @param {Scope} scope
+ * @returns {Promise<Answer>}
+ */
+export function sendDirectly(url, { method, body }, headers, scope) {
+  const protocol = url.startsWith("https:") ? "https" : "http";
+  /** @type {any} */
+  const http = process.getBuiltinModule(protocol);
+  agents[protocol] ??= new http.Agent({ keepAlive: true, timeout: IDLE_MS });
+  return new Promise((resolve, reject) => {
+    scope.throwIfAborted();
+    const sent = http.request(
+      url,
+      { method, headers, agent: agents[protocol] },
+      (/** @type {any} */ response) => {
+        /** @type {Uint8Array[]} */
+        const chunks = [];
+        response.on("error", reject).on("data", (/** @type {Uint8Array} */ chunk) => chunks.push(chunk));
+        response.on("end", () =>
+          resolve({
+            status: response.statusCode,
+            index: response.headers["statehouse-index"],
+            bytes: concat(chunks),
+          }),
+        );
+      },
+    );
+    scope.listeners.add(() => sent.destroy(new Error("the request was aborted")));
+    sent.on("error", reject).end(body);
+  });
+}
