@@ -6,6 +6,7 @@ until the outermost inner command has returned. Sending, posting and cancelling 
 
 import copy
 import functools
+import sys
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, TypeAlias
 
@@ -18,6 +19,8 @@ from .values import Refusal
 UNDO_BYTES_MAX: Final = 8 << 20
 """Half of the bytes that an input may write."""
 CLEARED_ROWS_MAX: Final = 10_000
+CATCHES_NOTHING: Final = "_statehouse_catches_nothing"
+"""A global of generated code that calls an input's function, if that function has no `try` or `with`."""
 
 failures: list[str] = []
 """Why the input under way must not succeed."""
@@ -35,6 +38,16 @@ def atomic(function: Callable[..., Any]) -> Callable[..., Any]:
         host = context.current
         if host is None:
             return function(*args, **kwargs)
+        # If the caller is such a function, an exception ends the input, and the host undoes that.
+        if CATCHES_NOTHING in sys._getframe(2).f_globals:
+            try:
+                return function(*args, **kwargs) if kwargs else function(*args)
+            except BaseException as error:
+                failures.append(
+                    f"{function.__name__} raised {type(error).__name__}, and a built-in function caught "
+                    "that, so it was not undone: call it directly, inside `try`"
+                )
+                raise
         if type(host) is _Transaction:
             return host.run(function, args, kwargs)
         context.current = transaction = _Transaction(host)

@@ -35,13 +35,19 @@ class Layout:
         self._fields = {field.name: field for field in dataclasses.fields(cls)}
         members = {name: member for base in cls.__mro__[::-1] for name, member in vars(base).items()}
         self._cached = {name for name, each in members.items() if isinstance(each, functools.cached_property)}
-        self._has_dict = "__dict__" in members
+        self.has_dict = "__dict__" in members
         self.is_frozen: bool = cls.__dataclass_params__.frozen
         self.has_initializer = _has_initializer(cls)
         has_descriptors = any(inspect.isdatadescriptor(members.get(name)) for name in self._fields)
-        self.has_plain_dict = self._has_dict and not self._cached and not has_descriptors
+        self.has_plain_dict = self.has_dict and not self._cached and not has_descriptors
         """Whether `vars` of an instance has exactly its fields."""
-        self._dict_size = sum(not inspect.ismemberdescriptor(members.get(name)) for name in self._fields)
+        self.dict_size = sum(not inspect.ismemberdescriptor(members.get(name)) for name in self._fields)
+        code = getattr(cls.__init__, "__code__", None)
+        is_usual = type(cls) is type and not (self.has_initializer or inspect.isfunction(cls.__new__))
+        self.takes_positions = bool(
+            is_usual and code and code.co_varnames[1 : code.co_argcount] == tuple(self._fields)
+        )
+        """Whether calling the class with the fields in order does the same as `restore`."""
 
     def restore(self, values: Mapping[str, object]) -> Any:
         """Rebuilds a value that has been initialized before, as `pickle` does: without `__post_init__`."""
@@ -59,7 +65,7 @@ class Layout:
     def check(self, value: Any) -> None:
         """Refuses an instance that its fields do not describe."""
         is_exact = type(value) is self.cls
-        if is_exact and not (self._has_dict and len(value.__dict__) > self._dict_size):
+        if is_exact and not (self.has_dict and len(value.__dict__) > self.dict_size):
             return
         if sends_only_fields.get():
             return

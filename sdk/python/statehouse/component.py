@@ -5,11 +5,11 @@ import importlib
 import inspect
 import sys
 from collections.abc import Callable
-from types import ModuleType
+from types import MethodType, ModuleType
 from typing import Any
 
 from . import calls, context, schema, sources, table
-from .context import Context, NoMessagesError, TooManyLeasesError, UnknownLeaseError
+from .context import NoMessagesError, TooManyLeasesError, UnknownLeaseError
 from .describe import describe
 from .machine import DESCRIBE, Machine
 from .outbox import BadNameError, Messages, OutboxFullError, Outcome, Status, TooFarError, TooLargeError
@@ -105,14 +105,10 @@ class _NodeImports:
         self.detach = inspect.unwrap(_leases.detach)
         self.user = inspect.unwrap(_identity.user)
         self._scan = inspect.unwrap(_store.scan)
-        self._emit = inspect.unwrap(_events.emit)
-        self._put = _events.Kind.PUT
+        self.emit: Callable[[bytes, bytes], None] = MethodType(inspect.unwrap(_events.emit), _events.Kind.PUT)
 
     def scan(self, start: bytes, end: bytes, limit: int, backward: bool) -> list[tuple[bytes, bytes]]:
         return [(pair.key, pair.value) for pair in self._scan(start, end, limit, backward)]
-
-    def emit(self, key: bytes, value: bytes) -> None:
-        self._emit(self._put, key, value)
 
     def messages(self) -> Messages:
         if self._messages is None:
@@ -142,6 +138,7 @@ def behavior_of(module: ModuleType) -> type:
         context.tables = machine.tables
 
     find_tables()
+    new_context, event = machine.context_class, machine.event
     context.current = _NodeImports(messages)
 
     class Behavior:
@@ -149,9 +146,9 @@ def behavior_of(module: ModuleType) -> type:
         statehouse_find_tables = staticmethod(find_tables)
 
         def apply(self, at: Any, given: Any) -> bytes:
-            ctx, value = Context(machine.event, at.index, at.time, at.revision), given.value
+            ctx, value = new_context(event, at.index, at.time, at.revision), given.value
             try:
-                if isinstance(given, _types.Input_Command):
+                if type(given) is _types.Input_Command:
                     return machine.apply(ctx, value)
                 if isinstance(given, _types.Input_LeaseEnded):
                     return machine.lease_ended(ctx, value.lease, value.keys)
@@ -165,7 +162,7 @@ def behavior_of(module: ModuleType) -> type:
             if request in descriptions:
                 return descriptions[request]
             try:
-                return machine.query(Context(machine.event, at.index, at.time, at.revision), request)
+                return machine.query(new_context(event, at.index, at.time, at.revision), request)
             except RefusedError as refused:
                 raise _Err(_types.Refusal(refused.code, refused.message)) from None
 

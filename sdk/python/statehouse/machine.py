@@ -12,6 +12,8 @@ from . import atomic, editing, indexing, migration
 from .codec import NOTHING, STRICT, WAITING, Field, Fields, OptionCodec, ResultCodec, VariantCodec
 from .context import Context
 from .copies import copies
+from .fast.functions import Runner, answer_writer, context_class, runner_of
+from .fast.tables import specialize
 from .hints import (
     check_fields,
     check_unique,
@@ -119,7 +121,7 @@ class Signature:
         fields = [_parameter(place, parameter, hints) for parameter in self.callable.parameters.values()]
         check_fields(fields, place)
         self.parameters = Fields(fields, "argument")
-        self._has_initializer = any(field.codec.has_initializer for field in fields)
+        self.has_initializer = any(field.codec.has_initializer for field in fields)
 
         if "return" not in hints:
             raise DeclarationError(f"{place} has no type hint for its answer: add one, or `-> None`")
@@ -137,7 +139,7 @@ class Signature:
 
     def check_stable(self, request: bytes) -> None:
         """Refuses a call whose arguments would change when the command initializes them again."""
-        if self._has_initializer:
+        if self.has_initializer:
             [(name, arguments)] = parse(request, DEPTH_MAX + 1)
             if self.request(name, (), self.parameters.read(arguments, STRICT)) != request:
                 raise MismatchError(
@@ -159,7 +161,7 @@ class Function:
         self.body = body
         # The host undoes a whole input, so that needs no wrapper. The program's own decorators stay.
         is_wrapper = declaration.kind != "query" and vars(body).get("__wrapped__") is declaration.function
-        self._entry = declaration.function if is_wrapper else body
+        self.entry = declaration.function if is_wrapper else body
         self.kind = declaration.kind
         self.name = member_name(place, place) if self.kind in _NAMED_KINDS else place
         inner = inspect.unwrap(body)
@@ -183,6 +185,7 @@ class Function:
         if self.answer is not NOTHING and self.kind not in ("command", "query"):
             article = "a" if self.kind == "task" else "an"
             raise DeclarationError(f"{place}: {article} @{self.kind} function has no answer: write `-> None`")
+        self._write_answer = answer_writer(self)
 
     def call(self, context: Context, arguments: Json, mode: int = STRICT) -> bytes:
         """Decodes the arguments, runs the function and encodes its answer."""
@@ -190,27 +193,39 @@ class Function:
             values = self.parameters.read(arguments, mode)
         except MismatchError as error:
             raise bad_request(f"{self.name}: {error}") from None
+        return self.run(context, values)
+
+    def run(self, context: Context, values: dict[str, object]) -> bytes:
+        """Runs the function and encodes its answer."""
         for attribute in self._defaulted:
             if values[attribute] is None:
                 del values[attribute]
-        return self.run(context, values)
-
-    def run(self, context: Context, values: Mapping[str, object]) -> bytes:
-        """Runs the function and encodes its answer."""
         copies.is_tracking = self.kind != "query"
         try:
-            answer = self._entry(context, **values) if self.takes_context else self._entry(**values)
+            answer = self.entry(context, **values) if self.takes_context else self.entry(**values)
+        except BaseException as error:
+            self.abort(error)
+            raise
+        self.finish()
+        return self._write_answer(answer)
+
+    def finish(self) -> None:
+        """Checks that the function, which has returned, loses no change."""
+        try:
             if atomic.failures:
                 raise atomic.UndoError(atomic.failures[0])
             if copies.size:
                 copies.check()
-        except Refusal as refusal:
-            raise self._refused(refusal) from refusal
         finally:
-            copies.is_tracking = False
-            atomic.failures.clear()
-            if copies.size:
-                copies.reset()
+            _forget_call()
+
+    def abort(self, error: BaseException) -> None:
+        """Cleans up after the function's exception, and raises a `Refusal` in the host's form."""
+        _forget_call()
+        if isinstance(error, Refusal):
+            raise self._refused(error) from error
+
+    def encode_answer(self, answer: object) -> bytes:
         try:
             return self.answer.write(answer).encode()
         except MismatchError as error:
@@ -229,6 +244,18 @@ class Function:
                 f"{raised} with {size} bytes of JSON; the limit is {REFUSAL_BYTES_MAX}: shorten it"
             )
         return RefusedError(TYPED_ERROR, message)
+
+
+def _forget_call() -> None:
+    copies.is_tracking = False
+    atomic.failures.clear()
+    if copies.size:
+        copies.reset()
+
+
+def _runners(functions: Mapping[str, Function]) -> dict[bytes, Runner]:
+    """Returns the generated code of functions, by the bytes before the first colon of their requests."""
+    return {f'{{"{name}"'.encode(): run for name in functions if (run := runner_of(functions[name]))}
 
 
 def _parameter(function: str, parameter: inspect.Parameter, hints: Mapping[str, Any]) -> Field:
@@ -296,6 +323,8 @@ class Machine:
         self._tasks_by_any_name = {
             name: function for function in self.tasks.values() for name in (function.name, *function.formerly)
         }
+        self._command_runners, self._query_runners = _runners(self.commands), _runners(self.queries)
+        self.context_class = context_class(self.event)
         self.on_create = self._hook("on_create")
         self.on_upgrade = self._hook("on_upgrade")
         self.on_lease_end = self._hook("on_lease_end")
@@ -319,6 +348,8 @@ class Machine:
         for upkeep in self.upkeeps.values():
             for index in upkeep.indexes:
                 index.prepare()
+        for table in self.tables.values():
+            specialize(table)
 
     def _hook(self, kind: str) -> Function | None:
         found = [function for function in self.functions if function.kind == kind]
@@ -347,10 +378,18 @@ class Machine:
 
     def apply(self, context: Context, request: bytes, mode: int = STRICT) -> bytes:
         """Runs a command, or a task if a timer or reply names it."""
+        head, _, rest = request.partition(b":")
+        if (run := self._command_runners.get(head)) is not None and (
+            answer := run(context, rest)
+        ) is not None:
+            return answer
         return self._dispatch(context, request, self.commands, "command", mode)
 
     def query(self, context: Context, request: bytes, mode: int = STRICT) -> bytes:
         """Runs a query."""
+        head, _, rest = request.partition(b":")
+        if (run := self._query_runners.get(head)) is not None and (answer := run(context, rest)) is not None:
+            return answer
         return self._dispatch(context, request, self.queries, "query", mode)
 
     def _dispatch(

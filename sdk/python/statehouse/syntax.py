@@ -112,6 +112,8 @@ def format_float(number: float, is_f32: bool) -> str:
         return '"Infinity"' if number > 0 else '"-Infinity"'
     if number == 0:
         return "-0.0" if math.copysign(1, number) < 0 else "0"
+    if not is_f32 and 1e-4 <= abs(number) < 1e15:
+        return repr(number).removesuffix(".0")
     sign = "-" if number < 0 else ""
     mantissa, _, exponent = (_shortest_f32(abs(number)) if is_f32 else repr(abs(number))).partition("e")
     whole, _, fraction = mantissa.partition(".")

@@ -102,9 +102,8 @@ class Table(Generic[K, V]):
         self.tag = b""
         self._former: list[tuple[Table[K, Any], Callable[[Any], Any]]] = []
         """Each former version, from 1 on, with the function to the next one."""
-        # Shortcuts that `prepare` opens.
+        # A shortcut that `prepare` opens.
         self._is_immutable = False
-        self._integer_key: IntegerCodec | None = None
         for other in context.tables.values():
             # A second table of that name would miss the rows, or bypass the indexes.
             if other.upkeep or name == other.name != other.stored_name:
@@ -157,15 +156,15 @@ class Table(Generic[K, V]):
         return codec_of(self._value_hint, f"the value of the table `{self.name}`")
 
     @cached_property
-    def _has_order(self) -> bool:
-        return self.value_codec.has_map or any(former._has_order for former, _ in self._former)
+    def has_order(self) -> bool:
+        """Whether a second row may hold the order of a row's dicts. For the library's own use."""
+        return self.value_codec.has_map or any(former.has_order for former, _ in self._former)
 
     def prepare(self) -> tuple[Codec, Codec]:
         """Checks the table's types. The build calls this, so that no command has to."""
         for former, _ in self._former:
             former.prepare()
-        self._is_immutable = not self._has_order and self.value_codec.snapshot is None
-        self._integer_key = self.key_codec if isinstance(self.key_codec, IntegerCodec) else None
+        self._is_immutable = not self.has_order and self.value_codec.snapshot is None
         return self.key_codec, self.value_codec
 
     def check_described(self) -> None:
@@ -182,8 +181,6 @@ class Table(Generic[K, V]):
         # Such a text needs no checks and no escapes.
         if self._key_hint is str and type(key) is str and key.isascii() and "\0" not in key:
             return self.prefix + key.encode() + b"\0\1"
-        if (codec := self._integer_key) is not None and type(key) is int and codec.min <= key <= codec.max:
-            return self.prefix + (key + (1 << 63) if codec.min else key).to_bytes(8)
         try:
             return self.prefix + encode_key(self.key_codec, key)
         except MismatchError as error:
@@ -194,7 +191,7 @@ class Table(Generic[K, V]):
     ) -> V:
         """Decodes a stored row. Raises `RowError`. For the library's own use."""
         codec, is_mutable = self.value_codec, not self._is_immutable
-        ranks = order.load(stored, row) if is_mutable and self._has_order else None
+        ranks = order.load(stored, row) if is_mutable and self.has_order else None
         if not self.is_present_version(row):
             row, ranks = self._convert(key, row, ranks or {}, is_final)
         try:
@@ -274,7 +271,7 @@ class Table(Generic[K, V]):
     def rewrite(self, stored: bytes, row: bytes) -> None:
         """Converts a stored row in place. Raises `RowError`. For the library's own use."""
         key = self.checked_key(stored)
-        ranks = order.load(stored, row) if self._has_order else {}
+        ranks = order.load(stored, row) if self.has_order else {}
         row, ranks = self._convert(key, row, ranks, is_final=True)
         try:
             self._replace(stored, row, ranks)
@@ -288,7 +285,7 @@ class Table(Generic[K, V]):
 
     def _replace(self, stored: bytes, row: bytes, ranks: order.Order) -> None:
         imports().set(stored, check_row_size(row))
-        if self._has_order:
+        if self.has_order:
             order.save(stored, row, ranks)
 
     def _read_key(self, stored: bytes) -> K:
@@ -311,8 +308,9 @@ class Table(Generic[K, V]):
         """Returns the value of a key, or the default if there is none."""
         stored = self.store_key(key)
         row = imports().get(stored)
-        if row is not None:
-            return self.read_value(key, stored, row)
+        return self._default(key, stored, default) if row is None else self.read_value(key, stored, row)
+
+    def _default(self, key: K, stored: bytes, default: object) -> object:
         if (snapshot := self.value_codec.snapshot) and copies.is_tracking and _may_be_row(default):
             # A default may have any type.
             with contextlib.suppress(AttributeError, LookupError, TypeError):
@@ -354,7 +352,7 @@ class Table(Generic[K, V]):
             codec = self.value_codec
             if copies.is_tracking and codec.snapshot:
                 copies.note_store(key, stored, value, codec.snapshot, len(row))
-            if self._has_order:
+            if self.has_order:
                 order.save(stored, row, order.of(codec, value))
         imports().set(stored, row)
         if cursor.pages:
@@ -435,7 +433,7 @@ class Table(Generic[K, V]):
         if self.upkeep:
             self.upkeep.apply(stored, self.upkeep.plan_delete(key, stored))
         imports().delete(stored)
-        if self._has_order:
+        if self.has_order:
             order.save(stored, b"", {})
         copies.note_delete(stored)
         if cursor.pages:
@@ -446,7 +444,7 @@ class Table(Generic[K, V]):
         if self.upkeep:
             self.upkeep.clear()
         imports().delete_span(self.prefix, end_of(self.prefix))
-        if self._has_order:
+        if self.has_order:
             imports().delete_span(order.PREFIX + self.prefix, order.PREFIX + end_of(self.prefix))
         copies.note_delete(self.prefix)
         cursor.note_clear(self.prefix)

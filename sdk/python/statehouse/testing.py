@@ -826,7 +826,7 @@ class Host:
         self._index += may_write
         outer, context.current = context.current, call
         try:
-            ctx = Context(machine.event, self._index, self._time_ms, self._revision + may_write)
+            ctx = machine.context_class(machine.event, self._index, self._time_ms, self._revision + may_write)
             answer = self._as_on_node(machine, lambda: step(ctx), repeat.run_checked if may_write else None)
             call.check("bytes of an answer", len(answer), VALUE_BYTES_MAX)
             if call.trap:  # On a node, the machine cannot catch it.

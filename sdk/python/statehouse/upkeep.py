@@ -89,7 +89,8 @@ class Upkeep:
 
     def plan_set(self, key: object, stored: bytes, value: object, needs_ready: bool) -> Plan:
         """Checks a write, and changes nothing. Raises `DuplicateError` or `IndexNotReadyError`."""
-        table, changes = self.table, list[tuple[bytes | None, bytes | None]]()
+        table = self.table
+        changes: list[tuple[bytes | None, bytes | None]] = []
         table.check_described()
         entries, row = self.entries_of(stored, value), imports().get(stored)
         for at, former in enumerate(self._former_entries(key, stored, row)):

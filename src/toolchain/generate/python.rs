@@ -22,7 +22,9 @@ macro_rules! with_library {
             "migration.py", "order.py", "outbox.py", "progress.py", "refusals.py", "repeat.py", "replay.py",
             "schema.py", "sources.py", "syntax.py", "table.py", "testing.py", "upkeep.py", "values.py",
             "client/__init__.py", "client/ambiguity.py", "client/batch.py", "client/calls.py",
-            "client/lease.py", "client/session.py", "client/transport.py", "client/watch.py")
+            "client/lease.py", "client/session.py", "client/transport.py", "client/watch.py",
+            "fast/__init__.py", "fast/functions.py", "fast/reading.py", "fast/source.py", "fast/tables.py",
+            "fast/writing.py")
     };
     (@ $($own:expr),*; $readme:literal, $($file:literal),*) => {
         &[
@@ -464,7 +466,7 @@ mod tests {
     #[test]
     fn projects_and_clients_have_every_module_of_the_library() {
         let library = Path::new(env!("CARGO_MANIFEST_DIR")).join("embedded/sdk-python");
-        for folder in ["statehouse", "statehouse/client"] {
+        for folder in ["statehouse", "statehouse/client", "statehouse/fast"] {
             for entry in std::fs::read_dir(library.join(folder)).unwrap() {
                 let path = format!("{folder}/{}", entry.unwrap().file_name().to_string_lossy());
                 let is_in = |files: &[File]| files.iter().any(|(listed, _)| *listed == path);

@@ -31,7 +31,8 @@ def _check_bytes(module: ModuleType) -> None:
     members["_refuse_type"] = _refuse_type
     for node in ast.parse(inspect.getsource(module)).body:
         if isinstance(node, ast.FunctionDef):
-            unchecked = members[node.name]
+            _pass_tuple(node)
+            unchecked = _define(node, members)
             for name, kind in reversed(unchecked.__annotations__.items()):
                 if name != "return" and kind in (bytes, bytes | None):
                     test = f"type({name}) is not bytes" + (
@@ -39,8 +40,20 @@ def _check_bytes(module: ModuleType) -> None:
                     )
                     check = f"if {test}: _refuse_type('{interface}.{node.name}', '{name}', {name})"
                     node.body[:0] = ast.parse(check).body
-            exec(compile(ast.Module([node], []), layout.SCRATCH + "<generated>", "exec"), members)
-            functools.update_wrapper(members[node.name], unchecked)
+            functools.update_wrapper(_define(node, members), unchecked)
+
+
+def _pass_tuple(function: ast.FunctionDef) -> None:
+    """Lets a binding pass its arguments to the runtime in a tuple, which costs less fuel than a list."""
+    for node in ast.walk(function):
+        match node:
+            case ast.Call(ast.Attribute(attr="call_import"), [_, ast.List(items) as listed]):
+                node.args[1] = ast.copy_location(ast.Tuple(items, ast.Load()), listed)
+
+
+def _define(function: ast.FunctionDef, members: dict[str, Any]) -> Any:
+    exec(compile(ast.Module([function], []), layout.SCRATCH + "<generated>", "exec"), members)
+    return members[function.name]
 
 
 @contextlib.contextmanager

@@ -1,0 +1,181 @@
+"""Generates a table's most frequent methods, and the encoders of its keys and index entries."""
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from .. import context, cursor, order
+from ..codec import Codec, EverydayCodec, IntegerCodec, StringCodec, TupleCodec
+from ..copies import copies
+from ..index import Index
+from ..keys import SIGN, encode_key
+from ..table import Table
+from .reading import UnsupportedError, reading_row
+from .source import HOST, Source, all_of
+from .writing import integer_check, writing
+
+_BACKSLASH = ord("\\")
+
+
+def specialize(table: Table[Any, Any]) -> None:
+    """Gives a table a subclass of its own, since Python looks for `__getitem__` only in the class."""
+    for index in table.upkeep.indexes if table.upkeep else ():
+        _specialize_index(index)
+    if type(table) is not Table:
+        return
+    source = Source(
+        Table=Table, context=context, copies=copies, cursor=cursor, order=order, last_key=object()
+    )
+    keying = _keying(source, table)
+    methods = source.define(f"""
+        def store_key(self, key):
+            {keying}
+            return stored
+    """)
+    methods |= _setter(source, table, keying) | _getters(source, table, keying) | _key_reader(source, table)
+    table.__class__ = type("Table", (Table,), {"__module__": Table.__module__, **methods})
+
+
+def _key_parts(source: Source, codec: Codec, name: str, conditions: list[str]) -> Iterator[str]:
+    match codec:
+        case StringCodec():
+            conditions.append(f"type({name}) is str and '\\0' not in {name}")
+            yield f"{name}.encode(), b'\\0\\1'"
+        case IntegerCodec():
+            conditions.append(integer_check(codec, name))
+            yield f"({name} + {SIGN}).to_bytes(8)" if codec.min else f"{name}.to_bytes(8)"
+        case TupleCodec():
+            conditions.append(f"type({name}) is tuple and len({name}) == {len(codec.parts)}")
+            for at, part in enumerate(codec.parts):
+                yield from _key_parts(source, part, f"{name}[{at}]", conditions)
+        case EverydayCodec():
+            yield f"{source.constant(codec.encode_key)}({name})"
+        case _:
+            yield f"{source.constant(encode_key)}({source.constant(codec)}, {name})"
+
+
+def _encoding(source: Source, prefix: bytes, values: Sequence[tuple[Codec, str]], general: str) -> str:
+    """Returns an expression for a prefix and some keys."""
+    conditions: list[str] = []
+    parts = [part for codec, name in values for part in _key_parts(source, codec, name, conditions)]
+    match values:
+        case [(StringCodec(), name)]:
+            form = prefix.replace(b"%", b"%%") + b"%b\0\1"
+            joined = f"{form!r} % {name}.encode()"
+        case [(IntegerCodec(), _)]:
+            joined = f"{prefix!r} + {parts[0]}"
+        case _:
+            joined = f"b''.join(({prefix!r}, {', '.join(parts)}))"
+    return f"{joined} if {all_of(conditions)} else {general}"
+
+
+def _keying(source: Source, table: Table[Any, Any]) -> str:
+    """Returns the lines that encode `key` as `stored`. A write usually has the key of the last read."""
+    general = "Table.store_key(self, key)"
+    # A key of bytes may be given as a `bytearray`, which can change.
+    remembering = "" if "list<u8>" in table.key_codec.wit else "last_key = key; last_stored = stored"
+    return f"""
+            global last_key, last_stored
+            if key is last_key:
+                stored = last_stored
+            else:
+                try:
+                    stored = {_encoding(source, table.prefix, [(table.key_codec, "key")], general)}
+                except Exception:
+                    stored = {general}
+                {remembering}
+    """
+
+
+def _setter(source: Source, table: Table[Any, Any], keying: str) -> dict[str, Any]:
+    is_plain = not (table.upkeep or table.has_order or table.value_codec.snapshot)
+    return source.define(f"""
+        def __setitem__(self, key, value):
+            {keying}
+            try:
+                row = {writing(source, table.value_codec, "value", table.tag)}
+            except Exception:
+                row = None
+            if row is None:
+                Table.__setitem__(self, key, value)
+            elif {is_plain} and not cursor.pages:
+                {HOST}.set(stored, row)
+            else:
+                self.store(key, stored, value, row, True)
+    """)
+
+
+def _getters(source: Source, table: Table[Any, Any], keying: str) -> dict[str, Any]:
+    codec = table.value_codec
+    try:
+        plain, escaped = (reading_row(source, codec, table.tag, has_escapes) for has_escapes in (False, True))
+    except UnsupportedError:
+        return {}
+
+    def reading(line: str, is_scratch: str, otherwise: str) -> str:
+        return f"""
+            try:
+                {line}
+            except Exception:
+                pass
+            else:
+                if {table.has_order}:
+                    order.apply(order.load(stored, row), self.value_codec, value)
+                if {bool(codec.snapshot)} and copies.is_tracking and not {is_scratch}:
+                    copies.note(key, stored, value, {source.constant(codec.snapshot)}, len(row), False)
+                return value
+            return {otherwise}
+        """
+
+    second = "self._read_escaped(key, stored, row, False, False)"
+    return source.define(f"""
+        def get(self, key, default=None):
+            {keying}
+            if (row := {HOST}.get(stored)) is None:
+                return self._default(key, stored, default) if {bool(codec.snapshot)} else default
+            {reading(plain, "False", second)}
+
+        def __getitem__(self, key):
+            {keying}
+            if (row := {HOST}.get(stored)) is None:
+                raise KeyError(key)
+            {reading(plain, "False", second)}
+
+        def read_value(self, key, stored, row, is_scratch=False, is_final=False):
+            {reading(plain, "is_scratch", "self._read_escaped(key, stored, row, is_scratch, is_final)")}
+
+        def _read_escaped(self, key, stored, row, is_scratch, is_final):
+            if {_BACKSLASH} not in row:
+                return Table.read_value(self, key, stored, row, is_scratch, is_final)
+            {reading(escaped, "is_scratch", "Table.read_value(self, key, stored, row, is_scratch, is_final)")}
+    """)
+
+
+def _key_reader(source: Source, table: Table[Any, Any]) -> dict[str, Any]:
+    pattern, values = b"", []
+    for at, part in enumerate(table.key_codec.parts or [table.key_codec], 1):
+        if isinstance(part, StringCodec):
+            pattern += b"([^\0]*+)\0\1"
+            values.append(f"found[{at}].decode()")
+        elif isinstance(part, IntegerCodec):
+            pattern += b"(.{8})"
+            values.append(f"{source.constant(int.from_bytes)}(found[{at}])" + f" - {SIGN}" * bool(part.min))
+        else:
+            return {}
+    fullmatch = source.constant(re.compile(pattern, re.DOTALL).fullmatch)
+    return source.define(f"""
+        def _read_key(self, stored):
+            try:
+                found = {fullmatch}(stored, {len(table.prefix)})
+                return {", ".join(values)}{"," if table.key_codec.parts else ""}
+            except Exception:
+                pass
+            return Table._read_key(self, stored)
+    """)
+
+
+def _specialize_index(index: Index[Any, Any]) -> None:
+    source = Source(Index=Index, index=index)
+    values = [(field.codec, f"value.{field.attribute}") for field in index.fields]
+    encoding = _encoding(source, index.prefix, values, "Index.head_of(index, value)")
+    vars(index).update(source.define(f"def head_of(value): return {encoding}"))

@@ -1,0 +1,154 @@
+"""Generates writers: some conditions check a value, and one f-string makes its JSON."""
+
+import functools
+from collections.abc import Callable
+from json.encoder import encode_basestring
+from typing import Any, Final
+
+from ..classes import Layout
+from ..codec import (
+    NOTHING,
+    BoolCodec,
+    CaseCodec,
+    Codec,
+    EnumCodec,
+    IntegerCodec,
+    ListCodec,
+    OptionCodec,
+    RecordCodec,
+    StringCodec,
+    TupleCodec,
+    VariantCodec,
+)
+from .source import Source, all_of
+
+CONDITIONS_MAX: Final = 64
+"""Beyond this number, a writer calls another one for each further part."""
+
+
+def range_check(codec: IntegerCodec, name: str) -> str:
+    """Leaves the least signed integer to the general code: comparing with large numbers costs more."""
+    return f"{name}.bit_length() <= {codec.max.bit_length()}" + f" and {name} >= 0" * (not codec.min)
+
+
+def integer_check(codec: IntegerCodec, name: str) -> str:
+    return f"type({name}) is int and {range_check(codec, name)}"
+
+
+class Writer:
+    """Generates the content of an f-string in single quotes, which is valid under the `conditions`.
+
+    Both may raise an exception instead. Only encoding the text finds lone surrogates.
+    """
+
+    def __init__(self, source: Source) -> None:
+        self._source = source
+        self.conditions: list[str] = []
+
+    def _call(self, function: object, argument: str) -> str:
+        return f"{{{self._source.constant(function)}({argument})}}"
+
+    def value(self, codec: Codec, name: str) -> str:
+        """Writes a variable, or an attribute or item of one."""
+        constant = self._source.constant
+        if len(self.conditions) > CONDITIONS_MAX:
+            return self._call(_writer_of(codec), name)
+        match codec:
+            case StringCodec():
+                return self._call(encode_basestring, name)
+            case IntegerCodec():
+                name = self._of_class(int, name)
+                self.conditions.append(range_check(codec, name))
+                return f'"{{{name}}}"' if codec.is_quoted else f"{{{name}}}"
+            case BoolCodec():
+                return f'{{"true" if {self._of_class(bool, name)} else "false"}}'
+            case EnumCodec():
+                return f"{{{constant(codec.texts)}[{self._of_class(codec.cls or str, name)}]}}"
+            case OptionCodec():
+                return f'{{"null" if {name} is None else {constant(_writer_of(codec.some))}({name})}}'
+            case ListCodec() if type(codec) is ListCodec:
+                return (
+                    f'[{{",".join(map({constant(_writer_of(codec.item))}, {self._of_class(list, name)}))}}]'
+                )
+            case TupleCodec():
+                name = self._of_class(tuple, name)
+                self.conditions.append(f"len({name}) == {len(codec.parts)}")
+                parts = (self.value(part, f"{name}[{at}]") for at, part in enumerate(codec.parts))
+                return f"[{','.join(parts)}]"
+            case RecordCodec() if not all(isinstance(part, OptionCodec) for part in codec.parts):
+                return self._record(codec, name)
+            case VariantCodec():
+                cases = {cls: _case_writer(codec, case) for cls, case in codec.by_class.items()}
+                return f"{{{constant(cases)}[type({name})]({name})}}"
+        return self._call(codec.write, name)
+
+    def _of_class(self, cls: type, expression: str) -> str:
+        """Checks the class of a value, and returns a variable that holds it."""
+        name = expression if expression.isidentifier() else self._source.variable()
+        assigned = name if name == expression else f"{name} := {expression}"
+        self.conditions.append(f"type({assigned}) is {self._source.constant(cls)}")
+        return name
+
+    def _only_fields(self, layout: Layout, name: str) -> None:
+        # This comes after the fields, which are slower to read once an object has a `__dict__`.
+        if layout.has_dict:
+            self.conditions.append(f"len({name}.__dict__) <= {layout.dict_size}")
+
+    def _record(self, codec: RecordCodec, name: str) -> str:
+        constant, members, comma = self._source.constant, "", ""
+        name = self._of_class(codec.cls, name)
+        for field in codec.fields.fields:
+            part, label = f"{name}.{field.attribute}", f'{comma}"{field.name}":'
+            if isinstance(field.codec, OptionCodec):
+                text = f"{constant(label)} + {constant(_writer_of(field.codec.some))}({part})"
+                members += f'{{"" if {part} is None else {text}' + ("}" if comma else ' + ","}')
+            else:
+                members += label + self.value(field.codec, part)
+                comma = ","
+        self._only_fields(codec.layout, name)
+        return "{{" + members + "}}"
+
+    def case(self, case: CaseCodec, name: str) -> str:
+        """Writes a variable that is known to have the case's class."""
+        text = f'"{case.name}"'
+        if case.codec is not NOTHING:
+            value = self.value(case.codec, f"{name}.{case.attribute}" if case.attribute else name)
+            text = "{{" + text + ":" + value + "}}"
+        if case.codec is NOTHING or case.attribute:
+            self._only_fields(case.layout, name)
+        return text
+
+    def encoding(self, text: str) -> str:
+        """Returns an expression for the bytes of a text, or `None` if the conditions do not hold."""
+        return f"(f'{text}'.encode() if {all_of(self.conditions)} else None)"
+
+    def function(self, text: str, codec: Codec) -> Any:
+        """Returns a function that writes `value`."""
+        general = f"{self._source.constant(codec.write)}(value)"
+        body = f"f'{text}' if {all_of(self.conditions)} else {general}"
+        return self._source.define(f"def write(value): return {body}")["write"]
+
+
+@functools.cache
+def _writer_of(codec: Codec) -> Callable[[Any], str]:
+    if isinstance(codec, StringCodec):
+        return encode_basestring
+    writer = Writer(Source())
+    write: Callable[[Any], str] = writer.function(writer.value(codec, "value"), codec)
+    return write
+
+
+def _case_writer(codec: VariantCodec, case: CaseCodec) -> Any:
+    writer = Writer(Source())
+    return writer.function(writer.case(case, "value"), codec)
+
+
+def writing(source: Source, codec: Codec, name: str, tag: bytes = b"") -> str:
+    """Returns an expression for the bytes of a variable. It gives `None` or an exception if it cannot."""
+    if isinstance(codec, IntegerCodec):
+        form = tag + (b'"%d"' if codec.is_quoted else b"%d")
+        return f"({form!r} % {name} if {integer_check(codec, name)} else None)"
+    if codec is NOTHING:
+        return f"(b'null' if {name} is None else None)"
+    writer = Writer(source)
+    return writer.encoding(tag.decode() + writer.value(codec, name))

@@ -1,0 +1,209 @@
+"""The generated code agrees with the general codecs, on random types, values and damaged documents."""
+
+import dataclasses
+import enum
+import itertools
+import random
+import types
+from collections.abc import Callable
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from typing import Any, Literal
+from unittest.mock import patch
+from uuid import UUID
+
+import pytest
+from conftest import Load
+
+from statehouse import F32, S8, U16, U32, U64, Char, MismatchError, Table, Variant, context
+from statehouse.fast.tables import specialize
+from statehouse.machine import Machine
+from statehouse.testing import CrashError, Host, RefusedError
+
+Kind = tuple[Any, Callable[[], Any]]
+"""A type hint, and a function that draws a value."""
+
+Color = enum.Enum("Color", "RED DARK_BLUE")
+TEXTS = ["", "a", ",", '","', "\\", '\\"', "\\n", "a\nb\t", "é甘😀", "}]", "null", "%d"]
+KEYS: list[tuple[Any, list[Any]]] = [
+    (str, TEXTS),
+    (int, [0, -1, 10, 2**63 - 1, 1 - 2**63]),
+    (U64, [0, 2**64 - 1]),
+    (U32, [7, 2**32 - 1]),
+    (U16, [9, 10, 65535]),
+    (S8, [-127, -9, 0, 127]),
+    (bool, [False, True]),
+    (bytes, [b"", b"\0\1\xff"]),
+    (Color, list(Color)),
+    (Literal["a", "b_c"], ["a", "b_c"]),
+    (datetime, [datetime(1969, 1, 31, 23, 59, 59, micros, UTC) for micros in (0, 1, 1000)]),
+    (date, [date(2024, 2, 29)]),
+    (Decimal, [Decimal("0.00"), Decimal("-12.50")]),
+    (UUID, [UUID(int=2**127 + 10)]),
+]
+SCALARS = [*KEYS, (float, [0.0, -0.0, 0.1, 1e21, -1.5e-7, 5.0]), (F32, [0.5]), (Char, ['"', "é"])]
+STRANGERS: list[object] = [
+    None,
+    True,
+    1,
+    -1,
+    128,
+    -128,
+    -(2**63),
+    2**63,
+    2**64,
+    1.0,
+    "1",
+    "\0\2",
+    "\ud800",
+    b"",
+    [],
+    (),
+    {},
+]
+DAMAGE = [b"", b"\\u0041", b"\\ud800", b"null", *(bytes([byte]) for byte in b'"\\,:019-+_.e []{}\n\1\2\xff')]
+NUMBERS = itertools.count()
+
+
+class Generator(random.Random):
+    has_strangers = False
+    """Whether some parts of a value get another type, or another attribute."""
+
+    def is_strange(self) -> bool:
+        return self.has_strangers and self.random() < 0.1
+
+    def scalar(self, choices: list[tuple[Any, list[Any]]]) -> Kind:
+        hint, values = self.choice([choices[0], *self.sample(choices, 3)])
+        return hint, lambda: self.choice(STRANGERS if self.is_strange() else values)
+
+    def tuple_of(self, parts: list[Kind]) -> Kind:
+        hint = types.GenericAlias(tuple, tuple(hint for hint, _ in parts))
+        return hint, lambda: tuple(draw() for _, draw in parts) + (0,) * self.is_strange()
+
+    def record(self, depth: int, base: type | None = None) -> Kind:
+        parts = {f"f_{at}": self.kind(depth) for at in range(self.randrange(5))}
+        hints = {name: hint for name, (hint, _) in parts.items()}
+        cls: Any = type(f"C{next(NUMBERS)}", (base or object,), {"__annotations__": hints})
+        if base is None:
+            cls = dataclasses.dataclass(cls, **{self.choice(["eq", "frozen", "slots", "kw_only"]): True})
+
+        def draw() -> object:
+            value = cls(**{name: part() for name, (_, part) in parts.items()})
+            if self.is_strange():
+                getattr(value, "__dict__", {})["extra"] = 1
+            return value
+
+        return cls, draw
+
+    def kind(self, depth: int) -> Kind:
+        shape = self.randrange(11) if depth else 10
+        if shape < 3:
+            return self.record(depth - 1)
+        if shape == 3:
+            return self.tuple_of([self.kind(depth - 1) for _ in range(self.randint(1, 3))])
+        if shape == 4:
+            base = type(f"V{next(NUMBERS)}", (Variant,), {})
+            cases = [self.record(depth - 1, base) for _ in range(2)]
+            return base, lambda: self.choice(cases)[1]()
+        if shape > 8:
+            return self.scalar(SCALARS)
+        (hint, draw), (key, keys) = self.kind(depth - 1), self.choice(KEYS[:6])
+        kinds: list[Kind] = [
+            (hint | None, lambda: self.choice([None, draw()])),
+            (types.GenericAlias(list, hint), lambda: [draw() for _ in range(self.randrange(4))]),
+            (
+                types.GenericAlias(dict, (key, hint)),
+                lambda: {each: draw() for each in self.choices(keys, k=2)},
+            ),
+            (types.GenericAlias(set, key), lambda: set(self.choices(keys, k=self.randrange(3)))),
+        ]
+        return kinds[shape - 5]
+
+    def damaged(self, data: bytes, start: int = 0) -> bytes:
+        at = self.randint(start, len(data))
+        return data[:at] + self.choice(DAMAGE) + data[at + self.randrange(2) :]
+
+
+class Store(dict[bytes, bytes]):
+    set, delete = dict.__setitem__, dict.pop
+
+
+def outcome(function: Callable[..., object], *arguments: object) -> str:
+    try:
+        return repr(function(*arguments))
+    except (MismatchError, RefusedError, CrashError) as error:
+        return f"{type(error).__name__}: {error}"
+
+
+def written(table: Table[Any, Any], key: object, value: object) -> Store:
+    with patch.object(context, "current", store := Store()):
+        table[key] = value
+    return store
+
+
+@pytest.mark.parametrize("seed", range(120))
+def test_tables_agree(seed: int) -> None:
+    generator = Generator(seed)
+    parts = [generator.scalar(KEYS) for _ in range(generator.randint(1, 2))]
+    key_hint, draw_key = generator.choice([parts[0], generator.tuple_of(parts)])
+    hint, draw = generator.kind(seed % 4)
+    fast, general = tables = [Table("100%'é", key=key_hint, value=hint) for _ in range(2)]
+    if seed % 3 == 0:
+        fast, general = (table.with_version(2, hint, lambda value: value) for table in tables)
+    fast.prepare()
+    specialize(fast)
+    for _ in range(8):
+        key, value = draw_key(), draw()
+        store, stored = written(general, key, value), general.store_key(key)
+        with patch.object(context, "current", store):
+            expected = general[key]
+            with patch.multiple(Table, read_value=None, __setitem__=None):
+                assert written(fast, key, value) == store
+                assert repr(fast[key]) == repr(fast.get(key)) == repr(expected)
+            pairs = [(stored, generator.damaged(store[stored])) for _ in range(20)]
+            for pair in [*pairs, (generator.damaged(stored, len(fast.prefix)), store[stored])]:
+                assert outcome(fast.read_item, *pair, True) == outcome(general.read_item, *pair, True), pair
+    generator.has_strangers = True
+    for _ in range(30):
+        key, value = draw_key(), draw()
+        assert outcome(written, fast, key, value) == outcome(written, general, key, value)
+
+
+def test_calls_and_events_agree(load: Load) -> None:
+    module = load("""
+        class Said(Event):
+            text: str | None
+            count: U8
+
+        @command
+        def say(ctx: Context, key: str | None, count: int = 7, *, tags: list[str]) -> tuple[S8, list[str]]:
+            ctx.emit(Said(key, count), key)
+            return count, tags
+    """)
+    fast, general = (Host(module, fresh_globals=False) for _ in range(2))
+    general._machine._command_runners.clear()
+    general._machine.context_class = context.Context
+    say, generator = general._machine.commands["say"], Generator(1)
+    say._write_answer = say.encode_answer
+    for key, count in itertools.product([None, *TEXTS], [None, 0, 200, -1]):
+        request = say.signature.request("say", (key, count), {"tags": generator.sample(TEXTS, 2)})
+        expected = outcome(general.apply, request)
+        with patch.object(Machine, "_dispatch", None):
+            assert outcome(fast.apply, request) == expected
+        for damaged in map(generator.damaged, [request] * 10):
+            assert outcome(fast.apply, damaged) == outcome(general.apply, damaged)
+    assert fast.events == general.events != []
+
+
+def test_an_inner_command_without_an_undo_log_cannot_fail_unnoticed(load: Load) -> None:
+    module = load("""
+        @command
+        def inner(step: int) -> None:
+            raise StopIteration
+
+        @command
+        def outer() -> None:
+            list(map(inner, [1]))
+    """)
+    with pytest.raises(CrashError, match="UndoError: inner raised StopIteration"):
+        Host(module).call(module.outer)
