@@ -17,7 +17,7 @@ impl Books {
         *self.0.entry((machine.into(), item.into())).or_default() += amount;
     }
 
-    fn get(&self, machine: &str, item: &str) -> i64 {
+    pub fn get(&self, machine: &str, item: &str) -> i64 {
         self.0.get(&(machine.into(), item.into())).copied().unwrap_or(0)
     }
 
@@ -99,7 +99,9 @@ impl System {
     fn read_books(&mut self) -> Books {
         let mut books = Books::default();
         for machine in MACHINES {
-            for row in items(&self.operator.run(&format!("call {machine} books"))["ok"]) {
+            let indexed = self.operator.run(&format!("call {machine} books"));
+            self.compare_with_scan(machine, items(&indexed["ok"]));
+            for row in items(&indexed["ok"]) {
                 books.add(machine, row[0].as_str().expect("an item"), row[1].as_i64().expect("an amount"));
             }
         }

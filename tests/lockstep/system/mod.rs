@@ -13,7 +13,7 @@
 //!
 //! # Layout
 //! - `customers` send commands, `provider` receives webhooks, and `operator` runs the command line
-//! - `outages`, `membership` and `remedies` have the steps
+//! - `outages`, `membership`, `remedies` and `tables` have the steps
 //! - `audit` compares the machines' books with the records of the customers and the provider
 
 mod audit;
@@ -23,6 +23,7 @@ mod operator;
 mod outages;
 mod provider;
 mod remedies;
+mod tables;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -54,6 +55,7 @@ const STEPS: &[Step] = &[
     ("set a clock", outages::set_clock),
     ("add a node", membership::add),
     ("remove a node", membership::remove),
+    ("edit a row", tables::edit_row),
     ("roll back code", remedies::roll_back_code),
     ("roll back state", remedies::roll_back_state),
     ("restore a machine", remedies::restore_machine),
