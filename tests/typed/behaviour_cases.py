@@ -1,11 +1,15 @@
-"""Plays behaviour/cases.txt on a node. Each language's folder `behaviour` plays the same file in its test host."""
+"""Plays behaviour/cases.txt on a node, and behaviour/host.txt in `module run`, whose clock a test can advance.
+
+Each language's folder `behaviour` plays the same files in its test host.
+"""
 
 import json
+import re
 import urllib.error
 import urllib.request
 from pathlib import Path
 
-from cluster import TIMEOUT_S, Node, cluster
+from cluster import STATEHOUSE, TIMEOUT_S, Node, cluster, run
 
 CASES = Path(__file__).resolve().parent / "behaviour/cases.txt"
 # A command with one event, which marks the end of the events that a case has emitted.
@@ -19,7 +23,7 @@ def send(url: str, request: str) -> str:
             return str(response.read().decode())
     except urllib.error.HTTPError as error:
         problem = json.load(error)
-    if problem["reason"] == "REFUSED":
+    if problem["reason"] in ("REFUSED", "DUPLICATE", "INDEX_NOT_READY"):
         return f"refused {problem['code']} {problem['detail']}"
     assert "trapped" in problem["detail"], problem
     return f"crashed {problem['detail']}"
@@ -52,6 +56,43 @@ def play(node: Node, language: str, component: Path) -> int:
             assert is_right, f"{language}, {title}: {step} gave {found}, not {expected}"
     assert played > 0
     return played
+
+
+def script_lines(step: str, expected: str) -> list[str]:
+    """Translates a line of host.txt. `hash` separates the outputs."""
+    unit = "ms" * step.startswith(("advance", "grant"))
+    return ["! " * (expected in ("crashed", "unknown")) + step + unit, "hash"]
+
+
+def result_of(step: str, output: str) -> str | None:
+    """Returns None if the script has checked all there is, which is whether the step fails."""
+    if step.startswith(("advance", "renew", "revoke")):
+        return None
+    found = json.loads(output)
+    if step == "outbox":
+        entries = (f"{each['id']}:{'failed' if each['state'] == 'failed' else each['attempts']}" for each in found)
+        return f"[{' '.join(entries)}]"
+    if step.startswith("grant"):
+        return str(found["id"])
+    return "crashed" if found.get("failed") == "trapped" else str(found.get("ok", output))
+
+
+def play_in_memory(language: str, component: Path) -> str:
+    script, steps = ["snapshot", "hash"], []
+    for case in CASES.with_name("host.txt").read_text().split("\ncase ")[1:]:
+        title, *lines = case.splitlines()
+        script.append("restore")
+        for step, expected in (line.split(" => ") for line in lines if " => " in line):
+            script += script_lines(step, expected)
+            steps.append((title, step, expected))
+    # Test hosts do not limit fuel.
+    options = ["--json", "--set", "input_fuel=100000000000"]
+    printed = run(STATEHOUSE, "module", "run", component, *options, text="\n".join(script))
+    outputs = re.split(r'.*"hash":.*\n', printed)[1:-1]
+    for (title, step, expected), output in zip(steps, outputs, strict=True):
+        found = result_of(step, output)
+        assert found in (None, expected), f"{language}, {title}: {step} gave {found}, not {expected}"
+    return f"{len(steps)} steps"
 
 
 def check(folder: Path, components: dict[str, Path]) -> str:

@@ -14,12 +14,10 @@ STATEHOUSE = os.environ["STATEHOUSE"]
 TIMEOUT_S = 900
 
 
-def run(*command: object, cwd: Path | None = None) -> str:
-    """Returns the output of a command, which must succeed."""
+def run(*command: object, cwd: Path | None = None, text: str = "") -> str:
+    """Returns the output of a command, which must succeed. `text` is its input."""
     words = [str(word) for word in command]
-    done = subprocess.run(
-        words, cwd=cwd, stdin=subprocess.DEVNULL, capture_output=True, check=False, text=True, timeout=TIMEOUT_S
-    )
+    done = subprocess.run(words, cwd=cwd, input=text, capture_output=True, check=False, text=True, timeout=TIMEOUT_S)
     assert done.returncode == 0, f"{' '.join(words)} exited with {done.returncode}:\n{done.stdout}\n{done.stderr}"
     return done.stdout
 
@@ -40,17 +38,20 @@ def free_ports(count: int) -> list[int]:
 
 class Node:
     def __init__(self, folder: Path, name: str, *arguments: str) -> None:
-        self.name, log = name, folder / f"{name}.log"
+        self.name, self.log = name, folder / f"{name}.log"
         ports = [word for flag in ["--client", "--peer", "--http"] for word in [flag, "127.0.0.1:0"]]
         serve = [STATEHOUSE, "serve", "--json", "--data-dir", str(folder / name), "--name", name, *ports]
-        with log.open("w") as errors:
+        self.command = [*serve, *arguments]
+        self.start()
+
+    def start(self) -> None:
+        """Also starts a node again after `kill`, with other ports."""
+        with self.log.open("a") as errors:
             # In a session of its own, so that it gets its share of the processors beside other steps.
-            self.process = subprocess.Popen(
-                [*serve, *arguments], stdout=subprocess.PIPE, stderr=errors, start_new_session=True
-            )
+            self.process = subprocess.Popen(self.command, stdout=subprocess.PIPE, stderr=errors, start_new_session=True)
         assert self.process.stdout
         line = self.process.stdout.readline()
-        assert line, f"node {name} did not start:\n{log.read_text()[-2000:]}"
+        assert line, f"node {self.name} did not start:\n{self.log.read_text()[-2000:]}"
         ready = json.loads(line)["ready"]
         self.client: str = ready["client"]
         self.url = f"http://{ready['http']}"
