@@ -1,4 +1,4 @@
-"""Runs the code and commands of the tutorial and the README, as a reader would.
+"""Runs the code and commands of the tutorial, the page on tables and the README, as a reader would.
 
 A block of Python is saved under the last file name before it, or appended if the text says so, and a diff is applied to
 that file. In a console block, each line with `$` is run. The lines below it, if any, are its output, in which `...`
@@ -16,7 +16,7 @@ import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
-from cluster import STATEHOUSE, free_ports, run, wait_for
+from cluster import STATEHOUSE, cluster, free_ports, run, wait_for
 
 PROJECT = Path(__file__).resolve().parents[2]
 TOOLS = Path(os.environ.get("STATEHOUSE_TOOLS", Path.home() / ".cache/statehouse-tools"))
@@ -47,7 +47,8 @@ class Shell:
         redirected = f"{{ {command}\n}} </dev/null >'{self.output}' 2>&1"
         self.send(f"{redirected}; echo $? >'{self.status}'; disown -a")
         wait_for(command, self.status.read_text)
-        output = self.output.read_text().strip()
+        # Only a slow computer prints lines of progress.
+        output = re.sub(r".* \(\d+ s so far\)\n", "", self.output.read_text()).strip()
         failed = self.status.read_text().strip() != "0"
         must_fail = bool(re.search(r"^error|problems? found, marked", expected, re.MULTILINE))
         assert failed == must_fail, f"{command} exited with {self.status.read_text()}{output}"
@@ -123,6 +124,12 @@ def check_tutorial(folder: Path) -> str:
     fixed = sorted(set(re.findall(r"127\.0\.0\.1:\d+", page)))
     free = {address: f"127.0.0.1:{port}" for address, port in zip(fixed, free_ports(len(fixed)), strict=True)}
     return follow(re.sub(r"127\.0\.0\.1:\d+", lambda found: free[found[0]], page), folder / "tutorial", {})
+
+
+def check_tables(folder: Path) -> str:
+    with cluster(folder / "tables-node", 1) as [node]:
+        page = (PROJECT / "docs/tables.md").read_text()
+        return follow(page, folder / "tables", {"STATEHOUSE_ENDPOINTS": node.client})
 
 
 def check_readme(folder: Path) -> str:
