@@ -135,12 +135,12 @@ func NewEvents[E any]() Events[E] {
 
 // Emit sends an event to watchers, which select events by key or prefix. An empty key stands for the case's name.
 func (Events[E]) Emit(ctx *Context, key string, event E) {
-	value := reflect.ValueOf(&event).Elem()
-	json := must(wit.Append(nil, "event", value))
+	var codec wit.Codec[E]
+	json := keep(must(codec.Append(takeBuffer(), "event", &event)))
 	if key == "" {
-		key = must(wit.CaseOf(value))
+		key = must(wit.CaseOf(reflect.ValueOf(event)))
 	}
-	if key := []byte(key); ctx.journal.isRecording() {
+	if key := keep(append(takeBuffer(), key...)); ctx.journal.isRecording() {
 		ctx.journal.holdBack(func() { ctx.host.Emit(key, json) })
 	} else {
 		ctx.host.Emit(key, json)

@@ -37,13 +37,13 @@ type entry struct {
 // entryOf returns the entry of the row with this key in the store.
 func (i *index) entryOf(key []byte, value reflect.Value) entry {
 	i.table.check(i.prepare())
-	to, isUnique := append(make([]byte, 0, len(i.prefix)+64), i.prefix...), i.isUnique
+	to, isUnique := append(takeBuffer(), i.prefix...), i.isUnique
 	for _, field := range i.fields {
 		start := len(to)
 		to = must(field.AppendKey(to, field.Of(value)))
 		isUnique = isUnique && !(field.IsOption() && to[start] == 0)
 	}
-	e := entry{key: append(to, key[len(i.table.prefix):]...)}
+	e := entry{key: keep(append(to, key[len(i.table.prefix):]...))}
 	if isUnique {
 		e.values = e.key[:len(to):len(to)]
 	}
@@ -74,7 +74,7 @@ func (i *index) rowOf(view *View, entry []byte) (row Pair, ok bool) {
 			return row, false
 		}
 	}
-	row.Key = append(i.table.prefix, rest...)
+	row.Key = keep(append(append(takeBuffer(), i.table.prefix...), rest...))
 	row.Value, ok = view.host.Get(row.Key)
 	return row, ok
 }

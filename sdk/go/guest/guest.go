@@ -107,6 +107,21 @@ type function struct {
 	parameters []wit.Parameter
 	hasAnswer  bool
 	err        error
+	// idle is the frame of an earlier call, or nil.
+	idle atomic.Pointer[frame]
+}
+
+// frame has the variables of a call. They are zero between calls.
+type frame struct {
+	arguments *wit.Arguments
+	// values has the context, and then the arguments.
+	values []reflect.Value
+	answer reflect.Value
+}
+
+func (f *function) newFrame() *frame {
+	arguments := f.Parameters.NewArguments()
+	return &frame{arguments, append([]reflect.Value{{}}, arguments.Values...), reflect.New(f.Answer).Elem()}
 }
 
 func declare(role role, signature string, handler any, doc string) *function {

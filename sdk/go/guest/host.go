@@ -11,7 +11,7 @@ import (
 	"statehouse.invalid/sdk/wit"
 )
 
-// Host has the imports of machine.wit that the library uses.
+// Host has the imports of machine.wit that the library uses. Neither side changes bytes that it has passed to the other.
 type Host interface {
 	Get(key []byte) (value []byte, ok bool)
 	Set(key, value []byte)
@@ -156,7 +156,10 @@ func handle(ctx *Context) ([]byte, *Refusal) {
 		ctx.finish()
 		return nil, nil
 	case InputQuery:
-		if string(input.Bytes) != describeQuery && string(input.Bytes) != tablesQuery {
+		if input.TimeMs == 0 && string(input.Bytes) == prepareQuery {
+			prepareInstance()
+			return []byte("null"), nil
+		} else if string(input.Bytes) != describeQuery && string(input.Bytes) != tablesQuery {
 			return dispatch(ctx, roleQuery)
 		}
 		text, err := Describe()
@@ -229,18 +232,29 @@ func callHook(ctx *Context, name string) ([]byte, *Refusal) {
 }
 
 func (f *function) call(ctx *Context, arguments []byte) ([]byte, *Refusal) {
-	if err := f.prepare(); err != nil {
-		panic(err.Error())
+	frame := f.idle.Swap(nil)
+	if frame == nil {
+		if err := f.prepare(); err != nil {
+			panic(err.Error())
+		}
+		frame = f.newFrame()
 	}
-	values, err := f.Parameters.Unmarshal(arguments)
-	if err != nil {
+	answer, refusal := f.callIn(frame, ctx, arguments)
+	frame.values[0] = reflect.Value{}
+	frame.arguments.Clear()
+	frame.answer.SetZero()
+	f.idle.Store(frame)
+	return answer, refusal
+}
+
+func (f *function) callIn(frame *frame, ctx *Context, arguments []byte) ([]byte, *Refusal) {
+	if err := frame.arguments.Unmarshal(arguments); err != nil {
 		return nil, invalid(err.Error())
 	}
-	first := reflect.ValueOf(ctx)
-	if f.role == roleQuery {
-		first = reflect.ValueOf(&ctx.View)
+	if frame.values[0] = reflect.ValueOf(ctx); f.role == roleQuery {
+		frame.values[0] = reflect.ValueOf(&ctx.View)
 	}
-	results := f.handler.Call(append([]reflect.Value{first}, values...))
+	results := f.handler.Call(frame.values)
 	if f.Error != nil && !results[len(results)-1].IsNil() {
 		json := must(wit.Append(nil, "error", results[len(results)-1].Elem()))
 		if len(json) > messageBytesMax {
@@ -253,7 +267,9 @@ func (f *function) call(ctx *Context, arguments []byte) ([]byte, *Refusal) {
 	if !f.hasAnswer {
 		return []byte("null"), nil
 	}
-	return must(wit.Append(nil, "answer", results[0])), nil
+	// The direct codec needs a variable.
+	frame.answer.Set(results[0])
+	return keep(must(wit.Append(takeBuffer(), "answer", frame.answer))), nil
 }
 
 // Signature returns the parameters, the answer's type and the error's type of the function that an input calls. The

@@ -15,9 +15,9 @@ import (
 const (
 	indexCommand = `{"$index":{}}`
 	indexingKey  = "\x00indexes"
-	// An upgrade itself visits this many rows of a table, or this many bytes of rows and entries.
+	// An upgrade itself visits this many rows of a table, and this many bytes of rows and entries in all.
 	upgradeRowsMax = 100
-	upgradeBytes   = 512 << 10
+	upgradeBytes   = 256 << 10
 )
 
 type indexing struct {
@@ -120,6 +120,7 @@ func adoptIndexes(ctx *Context) *Refusal {
 }
 
 func startIndexing(ctx *Context, p, former *indexing) *Refusal {
+	bytesLeft := upgradeBytes
 	for _, t := range sortedBy(machine.tables, func(t *table) string { return t.stored }) {
 		if !t.isMaintained() {
 			continue
@@ -127,7 +128,7 @@ func startIndexing(ctx *Context, p, former *indexing) *Refusal {
 		pass, recorded := t.newPass(), former.of(t.stored)
 		if !t.needsPass(ctx, recorded) {
 			pass.Done, pass.Visited = true, recorded.Visited
-		} else if refusal := pass.advance(ctx, t, upgradeRowsMax, upgradeBytes); refusal != nil {
+		} else if refusal := pass.advance(ctx, t, upgradeRowsMax, &bytesLeft); refusal != nil {
 			return refusal
 		}
 		p.Tables = append(p.Tables, pass)
@@ -193,7 +194,7 @@ func stepIndexing(ctx *Context) (isTimer bool) {
 		return true
 	}
 	if t := p.next(); t != nil {
-		p.of(t.stored).advance(ctx, t, stepRowsMax, stepBytes)
+		p.of(t.stored).advance(ctx, t, stepRowsMax, wit.Some(stepBytes))
 	} else if p.Dropped != nil {
 		p.sweep(ctx, *p.Dropped)
 	}
@@ -206,7 +207,7 @@ func stepIndexing(ctx *Context) (isTimer bool) {
 }
 
 // advance visits the next rows. Only an upgrade gets a refusal, for a duplicate.
-func (p *IndexProgress) advance(ctx *Context, t *table, rowsLeft, bytesLeft int) *Refusal {
+func (p *IndexProgress) advance(ctx *Context, t *table, rowsLeft int, bytesLeft *int) *Refusal {
 	isCounting := t.lacksCount(ctx)
 	// A pass changes no row ahead of its cursor, so the scanner has a view of its own, which sees no writes.
 	rows := scanner{view: &View{host: ctx.host}, start: t.prefix, end: prefixEnd(t.prefix), limit: rowsLeft + 1}
@@ -214,7 +215,7 @@ func (p *IndexProgress) advance(ctx *Context, t *table, rowsLeft, bytesLeft int)
 		rows.skipThrough(*p.Cursor)
 	}
 	for row, ok := rows.next(); ok; row, ok = rows.next() {
-		if rowsLeft--; rowsLeft < 0 || bytesLeft <= 0 {
+		if rowsLeft--; rowsLeft < 0 || *bytesLeft <= 0 {
 			return nil
 		}
 		size, err := t.indexRow(ctx, row)
@@ -230,7 +231,7 @@ func (p *IndexProgress) advance(ctx *Context, t *table, rowsLeft, bytesLeft int)
 		if p.Visited++; isCounting {
 			p.Count++
 		}
-		p.Cursor, bytesLeft = wit.Some(row.Key), bytesLeft-size-len(row.Key)-len(row.Value)
+		p.Cursor, *bytesLeft = wit.Some(row.Key), *bytesLeft-size-len(row.Key)-len(row.Value)
 	}
 	if isCounting {
 		ctx.writeNumber(countKey(t.stored), p.Count)

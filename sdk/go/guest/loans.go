@@ -104,6 +104,9 @@ func (l *loans) forget(t *table) {
 
 // check crashes an input that would lose a change.
 func (l *loans) check() {
+	if l.count == 0 {
+		return
+	}
 	for _, rows := range [...][]loan{l.changed, l.recent, l.lastSet} {
 		for _, row := range rows {
 			if !l.isSettled(row) && row.isChanged() {
@@ -118,8 +121,8 @@ func (row loan) isChanged() bool {
 	if !row.value.IsValid() {
 		return true
 	}
-	json, err := wit.Append(make([]byte, 0, len(row.json)), "value", row.value)
-	if err != nil || bytes.Equal(json, row.json) {
+	json, err := wit.Append(slices.Grow(takeBuffer(), len(row.json)), "value", row.value)
+	if json = keep(json); err != nil || bytes.Equal(json, row.json) {
 		return err != nil
 	}
 	// The stored JSON may have fields that the type has lost, or another order.

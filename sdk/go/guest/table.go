@@ -23,6 +23,8 @@ type typedTable[K, V any] struct {
 	table *table
 	// version is nil in version 1.
 	version *tableVersion
+	keys    wit.Codec[K]
+	values  wit.Codec[V]
 }
 
 // NewTable declares a table. Its name is a part of each row's key in the store.
@@ -83,16 +85,17 @@ func (t Table[K, V]) Contains(from Reader, key K) bool {
 // Set adds or replaces a row. If a unique index has another row with the same values, Set does not return, and the input
 // is refused with [CodeDuplicate], unless [Try] handles that.
 func (t Table[K, V]) Set(ctx *Context, key K, value V) {
-	tag := t.version.appendTag(make([]byte, 0, 64))
-	row, err := wit.Append(tag, "value", reflect.ValueOf(&value).Elem())
+	tag := t.version.appendTag(takeBuffer())
+	row, err := t.values.Append(tag, "value", &value)
 	t.table.check(err)
+	row = keep(row)
 	stored := t.key(key)
 	if t.table.isMaintained() && !ctx.skipsIndexes {
 		t.setMaintained(ctx, Pair{stored, row}, value)
 	} else {
 		ctx.write(stored, row)
 	}
-	if t.hasReferences() {
+	if t.values.HasReferences() {
 		ctx.loans.set(t.loan(stored, row[len(tag):], value))
 	}
 }
@@ -133,7 +136,7 @@ func (t Table[K, V]) Delete(ctx *Context, key K) {
 	} else {
 		ctx.write(stored, nil)
 	}
-	if t.hasReferences() {
+	if t.values.HasReferences() {
 		ctx.loans.settle(stored)
 	}
 }
@@ -153,8 +156,6 @@ func (t Table[K, V]) Count(from Reader) uint64 {
 	}
 	return count
 }
-
-func (t Table[K, V]) hasReferences() bool { return wit.HasReferences(reflect.TypeFor[V]()) }
 
 func (t Table[K, V]) loan(key, json []byte, value V) loan {
 	return loan{table: t.table, key: key, json: json, value: reflect.ValueOf(&value).Elem()}
@@ -224,26 +225,28 @@ func (t Table[K, V]) bounds(rows Range[K]) (start, end []byte) {
 }
 
 func (t Table[K, V]) key(key K) []byte {
-	prefix := append(make([]byte, 0, len(t.table.prefix)+32), t.table.prefix...)
-	stored, err := wit.AppendKey(prefix, reflect.ValueOf(&key).Elem())
+	stored, err := t.keys.AppendKey(append(takeBuffer(), t.table.prefix...), &key)
 	t.table.check(err)
-	return stored
+	return keep(stored)
 }
 
 func (t Table[K, V]) readKey(stored []byte) (key K) {
-	t.table.check(wit.ReadKey(stored[len(t.table.prefix):], reflect.ValueOf(&key).Elem()))
+	t.table.check(t.keys.ReadKey(stored[len(t.table.prefix):], &key))
 	return key
 }
 
 func (t Table[K, V]) read(view *View, row Pair) (value V) {
-	json, err := t.version.read(row.Value)
+	json, err := row.Value, error(nil)
+	if t.version != nil || isTagged(json) {
+		json, err = t.version.read(json)
+	}
 	if err == nil {
-		err = wit.Unmarshal(json, &value, wit.Stored)
+		err = t.values.Unmarshal(json, &value, wit.Stored)
 	}
 	if err != nil {
 		t.table.check(errors.New(err.Error() + " (the key is " + t.table.showKey(row.Key) + ")"))
 	}
-	if view.input.Kind != InputQuery && t.hasReferences() {
+	if view.input.Kind != InputQuery && t.values.HasReferences() {
 		view.loans.read(t.loan(row.Key, json, value))
 	}
 	return value

@@ -79,9 +79,11 @@ func (v *tableVersion) appendTag(to []byte) []byte {
 	return append(strconv.AppendUint(append(to, 'v'), uint64(v.number), 10), ':')
 }
 
+func isTagged(row []byte) bool { return len(row) > 0 && row[0] == 'v' }
+
 // read returns the JSON of a stored row in this version.
 func (v *tableVersion) read(row []byte) ([]byte, error) {
-	if len(row) == 0 || row[0] != 'v' {
+	if !isTagged(row) {
 		return v.convertFrom(1, row)
 	}
 	digits, json, found := bytes.Cut(row[1:], []byte{':'})

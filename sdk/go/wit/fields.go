@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"unsafe"
 )
 
 // cutName separates the name in a field's tag from the options.
@@ -184,6 +185,11 @@ func (f Field) Of(record reflect.Value) reflect.Value { return record.Field(f.me
 
 // AppendKey appends the bytes of a value of the field. They sort as the values do.
 func (f Field) AppendKey(to []byte, value reflect.Value) ([]byte, error) {
+	if value.CanAddr() && typeAddress(value.Type()) == typeAddress(f.member.plan.goType) {
+		if key := f.member.plan.writeKey(to, unsafe.Pointer(value.UnsafeAddr())); key != nil {
+			return key, nil
+		}
+	}
 	to, failed := f.member.plan.appendKey(to, value)
 	return to, failed.at(f.member.name).orNil()
 }

@@ -19,7 +19,7 @@ func CheckKey(t reflect.Type) error {
 
 func keyPlan(t reflect.Type) (*plan, error) {
 	plan, err := planOf(t)
-	if err == nil && !plan.isKey() {
+	if err == nil && !plan.canBeKey {
 		err = errors.New(t.String() + " cannot be a key: use an integer, bool, string, []byte, enum, timestamp, " +
 			"date, decimal or UUID, or a wit.Tuple of them")
 	}
@@ -121,18 +121,13 @@ func orderedBits(number float64) uint64 {
 	return math.Float64bits(number) | signBit
 }
 
-func readBigEndian(data []byte) (number uint64) {
-	for _, c := range data[:8] {
-		number = number<<8 | uint64(c)
-	}
-	return number
+func readBigEndian[T string | []byte](b T) uint64 {
+	return uint64(b[7]) | uint64(b[6])<<8 | uint64(b[5])<<16 | uint64(b[4])<<24 |
+		uint64(b[3])<<32 | uint64(b[2])<<40 | uint64(b[1])<<48 | uint64(b[0])<<56
 }
 
-func appendBigEndian(to []byte, number uint64) []byte {
-	for shift := 56; shift >= 0; shift -= 8 {
-		to = append(to, byte(number>>shift))
-	}
-	return to
+func appendBigEndian(to []byte, n uint64) []byte {
+	return append(to, byte(n>>56), byte(n>>48), byte(n>>40), byte(n>>32), byte(n>>24), byte(n>>16), byte(n>>8), byte(n))
 }
 
 func appendTerminated[T string | []byte](to []byte, data T) []byte {

@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
+	"unsafe"
 )
 
 // flagsMax is WIT's limit on the flags of one type.
@@ -50,13 +52,19 @@ type plan struct {
 	members   []member
 	// hasReferences reports whether a copy of a value can share memory with it.
 	hasReferences bool
+	canBeKey      bool
+	// size is that of a variable.
+	size uintptr
 }
 
 // member is a field, a case, a flag, an item of a tuple or a side of a result.
 type member struct {
 	name, doc string
-	// index is the position of the Go field.
-	index int
+	// index is the position of the Go field, and offset that of its bytes.
+	index  int
+	offset uintptr
+	// label is the JSON before the value: a comma, and outside tuples the name and a colon.
+	label string
 	// plan is nil for flags and for cases without a value.
 	plan *plan
 	// formerly has a field's former names, the oldest first. defaultJSON is nil if it has no default.
@@ -67,9 +75,22 @@ type member struct {
 var (
 	plansLock sync.RWMutex
 	plans     map[reflect.Type]*plan
+	// recentPlans is a cache by the address of the type, which is much faster than the map.
+	recentPlans [251]atomic.Pointer[plan]
 )
 
-func planOf(t reflect.Type) (*plan, error) { return planInside(t, nil) }
+func planOf(t reflect.Type) (*plan, error) {
+	recent := &recentPlans[typeAddress(t)%uintptr(len(recentPlans))]
+	if p := recent.Load(); p != nil && typeAddress(p.goType) == typeAddress(t) {
+		return p, nil
+	}
+	p, err := planInside(t, nil)
+	recent.Store(p)
+	return p, err
+}
+
+// typeAddress returns the pointer in the interface.
+func typeAddress(t reflect.Type) uintptr { return (*[2]uintptr)(unsafe.Pointer(&t))[1] }
 
 // planInside returns the plan of a type that is a part of the outer types.
 func planInside(t reflect.Type, outer []reflect.Type) (*plan, error) {
@@ -82,10 +103,11 @@ func planInside(t reflect.Type, outer []reflect.Type) (*plan, error) {
 	if slices.Contains(outer, t) {
 		return nil, errors.New(t.String() + " contains itself, which WIT does not allow: refer to it by a key")
 	}
-	p = &plan{goType: t}
+	p = &plan{goType: t, size: t.Size()}
 	if err := p.prepare(append(outer, t)); err != nil {
 		return nil, err
 	}
+	p.canBeKey = p.isKey()
 	p.hasReferences = p.item != nil || p.kind == kindBytes || slices.ContainsFunc(p.members, func(m member) bool {
 		return m.plan != nil && (m.plan.hasReferences || p.kind == kindVariant || p.kind == kindResult)
 	})
@@ -236,7 +258,7 @@ func (p *plan) prepareStruct(outer []reflect.Type) error {
 
 func (p *plan) prepareField(field reflect.StructField, outer []reflect.Type) (err error) {
 	name, options := cutName(field.Tag.Get("wit"))
-	m := member{name: name, doc: field.Tag.Get("doc"), index: field.Index[0]}
+	m := member{name: name, doc: field.Tag.Get("doc"), index: field.Index[0], offset: field.Offset}
 	isBool, isPointer := field.Type.Kind() == reflect.Bool, field.Type.Kind() == reflect.Pointer
 	switch {
 	case m.name == "-":
@@ -278,6 +300,9 @@ func (p *plan) add(m member) error {
 	}
 	if p.find(m.name) >= 0 {
 		return errors.New("the name " + m.name + " is used twice")
+	}
+	if m.label = ","; p.kind != kindTuple {
+		m.label = `,"` + m.name + `":`
 	}
 	p.members = append(p.members, m)
 	return nil

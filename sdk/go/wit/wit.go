@@ -24,10 +24,12 @@
 package wit
 
 import (
+	"bytes"
 	"errors"
 	"reflect"
 	"strconv"
 	"strings"
+	"unsafe"
 )
 
 // Variant, embedded as the first field, makes a struct a variant. Every other field is a case: a pointer to the case's
@@ -115,6 +117,11 @@ func Append(to []byte, name string, value reflect.Value) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	if value.CanAddr() {
+		if json := plan.write(to, unsafe.Pointer(value.UnsafeAddr())); json != nil {
+			return json, nil
+		}
+	}
 	to, problem := plan.encode(to, value)
 	return to, problem.at(name).orNil()
 }
@@ -128,6 +135,13 @@ func Unmarshal(json []byte, target any, mode Mode) error {
 	plan, err := planOf(pointer.Type().Elem())
 	if err != nil {
 		return err
+	}
+	if len(json) <= sharedBytesMax {
+		// The value's strings will share these bytes, and the caller may change its own.
+		json = bytes.Clone(json)
+	}
+	if pointer.Elem().SetZero(); plan.readWhole(json, pointer.UnsafePointer()) {
+		return nil
 	}
 	pointer.Elem().SetZero()
 	r := reader{json: json, mode: mode}
@@ -227,6 +241,11 @@ func (p *Parameters) Unmarshal(json []byte) ([]reflect.Value, error) {
 
 // SplitCall takes the bytes of a command or query, {"NAME":{ARGUMENTS}}, apart. It does not check the arguments.
 func SplitCall(json []byte) (name string, arguments []byte, ok bool) {
+	call := shared(json)
+	if end := plainEnd(call, afterByte(call, afterByte(call, 0, '{'), '"')); hasByte(call, afterByte(call, end, '"'), ':') &&
+		call[len(call)-1] == '}' {
+		return string(json[2:end]), json[end+2 : len(json)-1], true
+	}
 	r := reader{json: json}
 	if !r.take('{') || r.peek() != '"' {
 		return "", nil, false

@@ -50,14 +50,21 @@ pub(super) const PROJECT: &[File] = files! {
     "gen/wit/types/types_wasm.go" <- "templates/go/gen/wit/types/types.go",
     "gen/statehouse_machine_store/bindings_wasm.go" <-
         "templates/go/stored/gen/statehouse_machine_store/wit_bindings.go",
+    "gen/statehouse_machine_store/direct_wasm.go" <-
+        "templates/typed/go/gen/statehouse_machine_store/direct_wasm.go",
+    "gen/statehouse_machine_events/direct_wasm.go" <-
+        "templates/typed/go/gen/statehouse_machine_events/direct_wasm.go",
     "gen/statehouse_machine_types/bindings_wasm.go" <-
         "templates/go/gen/statehouse_machine_types/wit_bindings.go",
     // The module is not published yet, so each project has a copy.
     "statehouse/README.md" <- "sdk-go/README.md",
     "statehouse/go.mod" <- "sdk-go/go.mod",
+    "statehouse/wit/codec.go" <- "sdk-go/wit/codec.go",
     "statehouse/wit/decimal.go" <- "sdk-go/wit/decimal.go",
     "statehouse/wit/decode.go" <- "sdk-go/wit/decode.go",
     "statehouse/wit/describe.go" <- "sdk-go/wit/describe.go",
+    "statehouse/wit/direct_read.go" <- "sdk-go/wit/direct_read.go",
+    "statehouse/wit/direct_write.go" <- "sdk-go/wit/direct_write.go",
     "statehouse/wit/encode.go" <- "sdk-go/wit/encode.go",
     "statehouse/wit/everyday.go" <- "sdk-go/wit/everyday.go",
     "statehouse/wit/fields.go" <- "sdk-go/wit/fields.go",
@@ -76,6 +83,7 @@ pub(super) const PROJECT: &[File] = files! {
     "statehouse/guest/indexing.go" <- "sdk-go/guest/indexing.go",
     "statehouse/guest/loans.go" <- "sdk-go/guest/loans.go",
     "statehouse/guest/lookup.go" <- "sdk-go/guest/lookup.go",
+    "statehouse/guest/memory.go" <- "sdk-go/guest/memory.go",
     "statehouse/guest/migration.go" <- "sdk-go/guest/migration.go",
     "statehouse/guest/operator.go" <- "sdk-go/guest/operator.go",
     "statehouse/guest/outbox.go" <- "sdk-go/guest/outbox.go",

@@ -16,6 +16,21 @@ var early struct {
 	used  uintptr
 }
 
+// block has the memory for the host's small allocations after UseBlocks. A full one stays alive as an argument.
+var block struct {
+	words *[1024]uint64
+	used  uintptr
+}
+
+// smallBytesMax is the largest allocation that comes from a block.
+var smallBytesMax uintptr
+
+// UseBlocks makes small allocations much faster. It does not suit a resident machine, whose state could keep a whole block
+// alive for each value.
+func UseBlocks() {
+	block.words, smallBytesMax = new([len(block.words)]uint64), 1024
+}
+
 // started is set when the runtime can allocate.
 var started bool
 
@@ -54,11 +69,19 @@ func realloc(old unsafe.Pointer, oldSize, align, size uintptr) unsafe.Pointer {
 		early.used += (size + 7) / 8
 		return unsafe.Pointer(unsafe.SliceData(early.words[begin:early.used]))
 	}
-	// An allocation can start the garbage collector, which reads the clock, and calling the host from here would trap.
-	pauseClock(true)
-	memory := Allocate(&arguments, size, align)
-	pauseClock(false)
-	return memory
+	words, isSmall := (size+7)/8, 0 < size && size <= smallBytesMax
+	if !isSmall || block.used+words > uintptr(len(block.words)) {
+		// An allocation can start the garbage collector, which reads the clock, and calling the host from here would trap.
+		pauseClock(true)
+		defer pauseClock(false)
+		if !isSmall {
+			return Allocate(&arguments, size, align)
+		}
+		arguments.Pin(block.words)
+		block.words, block.used = new([len(block.words)]uint64), 0
+	}
+	block.used += words
+	return unsafe.Pointer(&block.words[block.used-words])
 }
 
 //go:wasmimport wasi_snapshot_preview1 adapter_monotonic_clock_set_paused

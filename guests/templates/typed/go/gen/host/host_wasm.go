@@ -9,10 +9,13 @@ import (
 	messages "example.com/machine-name/gen/statehouse_machine_messages"
 	store "example.com/machine-name/gen/statehouse_machine_store"
 	types "example.com/machine-name/gen/statehouse_machine_types"
+	witRuntime "example.com/machine-name/gen/wit/runtime"
 	witTypes "example.com/machine-name/gen/wit/types"
 
 	"statehouse.invalid/sdk/guest"
 )
+
+func init() { witRuntime.UseBlocks() }
 
 // Answer is the result of an export.
 type Answer = witTypes.Result[[]byte, types.Refusal]
@@ -41,7 +44,7 @@ func Query(at types.View, request []byte) Answer {
 }
 
 func handle(input guest.Input) Answer {
-	answer, refusal := guest.Handle(imports{}, input)
+	answer, refusal := guest.Handle(&imports{}, input)
 	if refusal != nil {
 		return witTypes.Err[[]byte](types.Refusal(*refusal))
 	}
@@ -49,65 +52,49 @@ func handle(input guest.Input) Answer {
 }
 
 // imports implements guest.Host, guest.Spans and guest.Messages.
-type imports struct{}
+type imports struct{ store.Direct }
 
-var _ guest.Messages = imports{}
+var _ guest.Messages = &imports{}
 
-func (imports) Set(key, value []byte)              { store.Set(key, value) }
-func (imports) Delete(key []byte)                  { store.Delete(key) }
-func (imports) DeleteSpan(start, end []byte)       { store.DeleteSpan(start, witTypes.Some(end)) }
-func (imports) Emit(key, value []byte)             { events.Emit(events.Kind_Put, key, value) }
-func (imports) Revoke(id uint64) bool              { return leases.Revoke(id).IsOk() }
-func (imports) Attach(id uint64, key []byte) bool  { return leases.Attach(id, key).IsOk() }
-func (imports) Detach(key []byte)                  { leases.Detach(key) }
-func (imports) Grant(ttlMs uint64) (uint64, bool)  { return number(leases.Grant(ttlMs)) }
-func (imports) Remaining(id uint64) (uint64, bool) { return number(leases.Remaining(id)) }
-func (imports) Log(message string)                 { log.Write(log.Level_Info, message) }
+func (*imports) DeleteSpan(start, end []byte)       { store.DeleteSpan(start, witTypes.Some(end)) }
+func (*imports) Emit(key, value []byte)             { events.EmitDirectly(key, value) }
+func (*imports) Revoke(id uint64) bool              { return leases.Revoke(id).IsOk() }
+func (*imports) Attach(id uint64, key []byte) bool  { return leases.Attach(id, key).IsOk() }
+func (*imports) Detach(key []byte)                  { leases.Detach(key) }
+func (*imports) Grant(ttlMs uint64) (uint64, bool)  { return number(leases.Grant(ttlMs)) }
+func (*imports) Remaining(id uint64) (uint64, bool) { return number(leases.Remaining(id)) }
+func (*imports) Log(message string)                 { log.Write(log.Level_Info, message) }
 
-func (imports) Get(key []byte) ([]byte, bool) {
-	value := store.Get(key)
-	return value.SomeOr(nil), value.IsSome()
-}
-
-func (imports) Scan(start, end []byte, limit uint32, backward bool) []guest.Pair {
-	found := store.Scan(start, witTypes.Some(end), limit, backward)
-	pairs := make([]guest.Pair, len(found))
-	for at, pair := range found {
-		pairs[at] = guest.Pair(pair)
-	}
-	return pairs
-}
-
-func (imports) User() (string, bool) {
+func (*imports) User() (string, bool) {
 	name := identity.User()
 	return name.SomeOr(""), name.IsSome()
 }
 
-func (imports) Schedule(command []byte, atMs, intervalMs uint64) (guest.EntryID, error) {
+func (*imports) Schedule(command []byte, atMs, intervalMs uint64) (guest.EntryID, error) {
 	return entry(messages.Schedule(command, atMs, intervalMs))
 }
 
-func (imports) Cancel(timer guest.EntryID) bool { return messages.Cancel(uint64(timer)) }
+func (*imports) Cancel(timer guest.EntryID) bool { return messages.Cancel(uint64(timer)) }
 
-func (imports) Send(machine string, command, reply []byte) (guest.EntryID, error) {
+func (*imports) Send(machine string, command, reply []byte) (guest.EntryID, error) {
 	return entry(messages.Send(machine, command, optional(reply)))
 }
 
-func (imports) Post(destination string, body, reply []byte) (guest.EntryID, error) {
+func (*imports) Post(destination string, body, reply []byte) (guest.EntryID, error) {
 	return entry(messages.Post(destination, body, optional(reply)))
 }
 
-func (imports) CurrentTimer() (guest.EntryID, bool) {
+func (*imports) CurrentTimer() (guest.EntryID, bool) {
 	id := messages.CurrentTimer()
 	return guest.EntryID(id.SomeOr(0)), id.IsSome()
 }
 
-func (imports) CurrentSender() (string, bool) {
+func (*imports) CurrentSender() (string, bool) {
 	name := messages.CurrentSender()
 	return name.SomeOr(""), name.IsSome()
 }
 
-func (imports) CurrentOutcome() (guest.Outcome, bool) {
+func (*imports) CurrentOutcome() (guest.Outcome, bool) {
 	current := messages.CurrentOutcome()
 	found := current.SomeOr(messages.Outcome{})
 	outcome := guest.Outcome{ID: guest.EntryID(found.Id), Status: guest.Status(found.Status), Code: found.Code, Body: found.Body}
