@@ -1,6 +1,8 @@
 //! Builds a project of Go, with a standard library that `overlay` adapts to machines.
 
+mod jumps;
 mod overlay;
+pub(crate) mod preinit;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -8,7 +10,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, anyhow, bail};
 
 use self::overlay::Overlay;
-use crate::project_build::Built;
+use crate::project_build::{self, Built};
 use crate::tools::{Tools, missing, version};
 
 /// The comment in go.mod that exempts a package from the checks of `runtime.go`.
@@ -76,7 +78,11 @@ impl Tools<'_> {
         command.env("PWD", self.directory);
         self.finish(&mut command).map_err(|error| self.cgo_error(&go).unwrap_or(error))?;
         self.lint_go(&go, &folder)?;
-        Ok(Built::Core(core))
+        // Go's own output stays, since the next build may reuse it.
+        let (compiled, direct) = (project_build::read(&core)?, self.scratch("direct.wasm")?);
+        let module = jumps::make_direct(&compiled).context("Go's output cannot be read")?;
+        project_build::write(&direct, &module)?;
+        Ok(Built::Core(direct))
     }
 
     /// Runs the guest library's check of the machine's source. Libraries up to release 0.3.0 have none.

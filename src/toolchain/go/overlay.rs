@@ -95,6 +95,20 @@ const PATCHES: &[Patch] = &[
         text: "\nfunc init() {",
         replacement: "//go:linkname load time.machineLoadZones\nfunc load() {",
     },
+    // A pinner need only keep objects alive: the heap never moves, and only the checks of cgo read the marks.
+    Patch {
+        files: &["runtime/pinner.go"],
+        text: "func setPinned(ptr unsafe.Pointer, pin bool) bool {",
+        replacement: "$0 return true }; func _(ptr unsafe.Pointer, pin bool) bool {",
+    },
+    // `_initialize` saves the registers if the runtime has started, and restores them if the memory has them.
+    Patch {
+        files: &["runtime/rt0_wasip1_wasm.s"],
+        text: "Call _rt0_wasm_wasip1(SB)",
+        replacement: "MOVD $runtime·machineSaved(SB), RET0; Get g; I64Eqz; I32Eqz; If; MOVD g, 0(RET0); \
+                      MOVD SP, 8(RET0); Return; End; MOVD 0(RET0), g; MOVD 8(RET0), SP; Get g; I64Eqz; If; \
+                      $0; End",
+    },
     // The execution tracer cannot run in a machine. Without it, nodes have less code to compile.
     Patch { files: TRACER, text: "return trace.enabled\n", replacement: "return false\n" },
     Patch { files: TRACER, text: "return trace.enabledWithAllocFree", replacement: "return false" },

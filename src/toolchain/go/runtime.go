@@ -17,6 +17,9 @@ var machineAllowed string
 // machineAllowsInitializers turns MachineNeedsInput off, unless it is empty. The linker sets it.
 var machineAllowsInitializers string
 
+// machineSaved has the registers g and SP in a memory that the build has saved. No others hold a value between calls.
+var machineSaved [2]uintptr
+
 // machine is the state of the current call.
 var machine struct {
 	// caller is the goroutine of the calls. It is nil while packages are initialized.

@@ -32,6 +32,18 @@ fn popular_packages_and_time_zones_work() {
 }
 
 #[test]
+#[ignore = "needs Go and its module proxy: make test-guests"]
+fn a_typed_machine_starts_from_saved_memory_and_takes_popular_types() {
+    let directory = directory();
+    let project = new_typed_project(directory.path(), "go");
+    copy_fixture("go/typed", &project);
+    let component = build(&project);
+    let (bytes, computed) = (std::fs::read(&component).expect("a component"), b"MADE BY AN INITIALIZER");
+    assert!(bytes.windows(computed.len()).any(|part| part == computed), "the memory was not saved");
+    plays_its_scenario(&project, &component);
+}
+
+#[test]
 #[ignore = "needs Go: make test-guests"]
 fn a_stored_project_of_release_0_2_takes_large_commands() {
     let directory = directory();

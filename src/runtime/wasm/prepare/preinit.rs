@@ -33,6 +33,10 @@ use crate::wasm::wasi::{self, RandomScope, Wasi};
 /// Limit on the memory during the initialization. The build applies the lower limit of a node to the result.
 const MEMORY_BYTES_MAX: usize = 1 << 30;
 
+/// The core function with which every instance of a WASI reactor starts. A component that has it among its
+/// resets must save its globals in that call, and restore them when it starts with the saved memory.
+pub const START: &str = "_initialize";
+
 /// What the initialization receives.
 pub struct Initialization<'a> {
     /// The request of the query. An answer means success.
@@ -79,8 +83,9 @@ pub fn preinitialize(
     let parts = unsafe { Parts::load(engine.wasmtime(), &artefact) }.map_err(unsupported)?;
     let files = Arc::new(Mutex::new(FileTable::new(initialization.mounts.clone())));
     let pre = link(&engine, &parts, &files).map_err(unsupported)?;
+    let may_restart = initialization.resets.contains(&START);
     let ending = match run(&engine, &pre, initialization) {
-        Ok(Ok(memory)) => return image::with_memory(base, &memory).map_err(unsupported),
+        Ok(Ok(memory)) => return image::with_memory(base, &memory, may_restart).map_err(unsupported),
         Ok(Err(refusal)) => refusal,
         Err(trap) => match trap.downcast_ref::<Unimplemented>() {
             Some(call) => return Err(PreinitError::Unsupported(call.to_string())),

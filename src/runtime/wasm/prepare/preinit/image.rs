@@ -91,13 +91,14 @@ fn reader_module(resets: &[&str]) -> Module {
     module
 }
 
-/// Returns the component with `memory` as the initial content of its memory.
-pub fn with_memory(component: &[u8], memory: &[u8]) -> Result<Vec<u8>> {
+/// Returns the component with `memory` as the initial content of its memory. `may_restart` allows a start
+/// function.
+pub fn with_memory(component: &[u8], memory: &[u8], may_restart: bool) -> Result<Vec<u8>> {
     let (mut bytes, mut memories) = (component[..HEADER_BYTES].to_vec(), 0);
     for (id, content) in binary::sections(component)? {
         if id != ComponentSectionId::CoreModule as u8 {
             binary::append(&mut bytes, id, content);
-        } else if binary::section(content, SectionId::Start)?.is_some() {
+        } else if !may_restart && binary::section(content, SectionId::Start)?.is_some() {
             bail!("a module has a start function, which would run again in the initialized memory");
         } else if binary::section(content, SectionId::Memory)?.is_some() {
             memories += 1;
