@@ -100,9 +100,8 @@ fn the_last_changes_are_archived_before_a_deletion_and_before_a_stop() {
 #[test]
 fn a_restore_goes_by_the_wall_clock_after_it_was_corrected() {
     let root = directory();
-    let [location, library, shift] = ["backups", "clock.so", "shift"].map(|name| path(root.path(), name));
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/operations/stepped_clock.c");
-    run_with(Command::new("cc").args(["-shared", "-fPIC", "-o", &library, source]), b"").ok();
+    let [location, shift] = ["backups", "shift"].map(|name| path(root.path(), name));
+    let library = shared_library(root.path(), "stepped_clock");
     let mut serve = serve(root.path(), "a", &["--bootstrap", "--no-machine"]);
     let node = Node::start(serve.env("LD_PRELOAD", &library).env("CLOCK_SHIFT_FILE", &shift));
     node.run(["machine", "create", "sum", "--module", &component("counter")]).ok();

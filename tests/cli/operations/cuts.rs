@@ -154,6 +154,54 @@ fn a_backup_has_the_payments_of_a_machine_that_is_deleted_between_its_reads() {
     assert_eq!(found, [[200, 100], [190, 110]]);
 }
 
+/// The outcome from the second `m` overwrote the only trace of the first, on which `z` still depended.
+#[test]
+fn a_backup_has_the_payments_of_a_machine_that_is_created_and_replaced_between_its_reads() {
+    let root = directory();
+    let (node, location) = (bank(root.path()), path(root.path(), "backups"));
+    back_up(&node, &location, false, || {
+        open_account(&node, "m");
+        send(&node, "a", "pay m 10");
+        send(&node, "z", "pay m -10");
+        node.run(["machine", "delete", "m", "--yes"]).ok();
+        open_account(&node, "m");
+        send(&node, "z", "pay m 1");
+    });
+    assert_eq!(restored(&node, &[&location], ["a", "m", "z"]), [90, 101, 109]);
+}
+
+#[test]
+fn thirty_two_machines_that_never_stop_paying_are_restored_with_their_total() {
+    let root = directory();
+    let node = start(root.path(), "one", &["--bootstrap", "--no-machine"]);
+    let [plain, archive] = ["plain", "archive"].map(|it| path(root.path(), it));
+    let names: [String; 32] = std::array::from_fn(|number| format!("m{number}"));
+    names.iter().for_each(|name| open_account(&node, name));
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let client = runtime.block_on(Client::connect([node.client.as_str()])).unwrap().with_timeout(TIMEOUT);
+    let payments = runtime.spawn(async move {
+        for (sender, distance) in (0..32).cycle().zip((1..32).cycle()) {
+            let command = format!("pay m{} 1", (sender + distance) % 32);
+            client.apply(&format!("m{sender}"), command).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    });
+    // The archiver is killed.
+    drop(archiver(&node, &archive));
+    node.run(["backup", &plain]).ok();
+    assert!(!payments.is_finished());
+    drop(runtime);
+    node.kill();
+
+    for (name, location) in [("two", &plain), ("three", &archive)] {
+        let node = start(root.path(), name, &["--bootstrap", "--no-machine"]);
+        let done = node.run(["restore", location, "--json"]).json();
+        assert_eq!(done["messages"], serde_json::json!({ "pairs": [], "unchecked": [] }));
+        let found = balances(&node, names.each_ref().map(String::as_str));
+        assert_eq!(found.iter().sum::<u64>(), 3_200, "{location}: {found:?}");
+    }
+}
+
 #[test]
 fn an_archive_restores_all_or_no_payments_of_a_machine_that_it_has_missed() {
     let root = directory();
@@ -217,10 +265,8 @@ fn an_archive_that_ends_within_a_round_is_restored_to_a_cut() {
 #[test]
 fn a_cut_survives_differing_clocks_and_changes_of_leaders() {
     let root = directory();
-    let [location, plain, library, shift] =
-        ["backups", "plain", "clock.so", "shift"].map(|name| path(root.path(), name));
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/operations/stepped_clock.c");
-    run_with(Command::new("cc").args(["-shared", "-fPIC", "-o", &library, source]), b"").ok();
+    let [location, plain, shift] = ["backups", "plain", "shift"].map(|name| path(root.path(), name));
+    let library = shared_library(root.path(), "stepped_clock");
     std::fs::write(&shift, [0; 600]).unwrap();
     let node = bank(root.path());
     node.run(["balance", "pause"]).ok();

@@ -63,6 +63,14 @@ fn path(root: &Path, name: &str) -> String {
     root.join(name).to_str().unwrap().to_owned()
 }
 
+/// Compiles a C file of this folder for `LD_PRELOAD`, and returns the library's path.
+fn shared_library(root: &Path, name: &str) -> String {
+    let source = format!("{}/tests/cli/operations/{name}.c", env!("CARGO_MANIFEST_DIR"));
+    let library = path(root, &format!("{name}.so"));
+    run_with(Command::new("cc").args(["-shared", "-fPIC", "-o", &library, &source]), b"").ok();
+    library
+}
+
 /// An address on which nothing listens, with a port that the system chose. Its host is one that no other
 /// test uses, so that the port stays free.
 pub fn free_address() -> String {

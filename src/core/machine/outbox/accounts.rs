@@ -76,6 +76,20 @@ pub struct ConfirmedRow {
     pub numbers: NumberSet,
     #[prost(message, optional, tag = "2")]
     pub source: Option<LogPoint>,
+    /// The last source of a deleted receiver with the same name. It tells a backup of that deletion.
+    #[prost(message, optional, tag = "3")]
+    pub deleted_source: Option<LogPoint>,
+}
+
+impl ConfirmedRow {
+    fn add_source(&mut self, source: Option<LogPoint>) {
+        let latest = LogPoint::latest(self.source, source);
+        let log = |point: Option<LogPoint>| point.map(|point| (point.cluster, point.group));
+        for other in [self.source, source].into_iter().filter(|other| log(*other) != log(latest)) {
+            self.deleted_source = LogPoint::latest(self.deleted_source, other);
+        }
+        self.source = latest;
+    }
 }
 
 impl Outbox<'_> {
@@ -104,7 +118,7 @@ impl Outbox<'_> {
         let is_applied = counts_as_applied(receipt);
         if is_applied || source.is_some() {
             self.change_account(CONFIRMED, &entry.target, |row: &mut ConfirmedRow| {
-                row.source = LogPoint::latest(row.source, source);
+                row.add_source(source);
                 if is_applied {
                     row.numbers.push(entry.number);
                 }
@@ -200,7 +214,8 @@ impl Accounts {
     /// The last entries of other logs on which the state depends.
     pub fn sources(&self) -> impl Iterator<Item = LogPoint> {
         self.peers.values().flat_map(|peer| {
-            peer.inboxes.values().filter_map(|inbox| inbox.source).chain(peer.confirmed.source)
+            let ConfirmedRow { source, deleted_source, .. } = peer.confirmed;
+            peer.inboxes.values().filter_map(|inbox| inbox.source).chain(source).chain(deleted_source)
         })
     }
 }
