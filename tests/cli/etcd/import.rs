@@ -14,8 +14,9 @@ use statehouse::proto::etcd::etcdserverpb::SnapshotRequest;
 use statehouse::proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 
 use crate::harness::cluster::{ports, serve};
-use crate::harness::process::{Done, Node, channel, component, directory, run_with, write_file};
+use crate::harness::process::{Done, Node, Process, channel, component, directory, run_with, write_file};
 use crate::harness::wait::SOON;
+use crate::repetitions::proxy::interrupt;
 
 /// A snapshot of etcd 3.7.3. The script `make` beside it shows its content.
 fn snapshot() -> PathBuf {
@@ -239,4 +240,35 @@ fn an_import_outlives_a_node_that_is_killed_under_it() {
     assert_eq!(done.code, 0, "{done:?}");
     assert_eq!((&done.json()["keys"], &done.json()["leases"]), (&json!(KEYS), &json!(1)));
     assert_eq!(counted(&node), KEYS);
+}
+
+#[test]
+fn an_import_that_was_killed_after_any_request_is_finished_by_a_merge() {
+    let node = Node::temporary(&[]).with_kv();
+    let whole = import(&node, &snapshot(), &["--json"]).json();
+    let last = (1..100).find(|response| {
+        let machine = format!("m{response}");
+        node.run(["machine", "create", &machine, "--module", "builtin:kv"]).ok();
+        let mut command = node.command(["import-etcd", "--machine", &machine]);
+        let was_killed = interrupt(command.arg(snapshot()), &node.client, *response);
+        let merged = import(&node, &snapshot(), &["--machine", &machine, "--merge", "--json"]).json();
+        assert_eq!((&merged["blake3"], &merged["other_keys_of_machine"]), (&whole["blake3"], &json!(0)));
+        !was_killed
+    });
+    assert!(last > Some(3), "{last:?}");
+}
+
+#[test]
+fn an_import_that_was_killed_amid_its_keys_is_finished_in_order_by_a_merge() {
+    let node = Node::temporary(&[]).with_kv();
+    let source = large(node.directory());
+    let importing = Process::spawn(&mut node.command(["import-etcd", &source]));
+    SOON.until("some keys are imported", || counted(&node) > 0);
+    drop(importing);
+    import(&node, source.as_ref(), &[]).failed(1, &["--merge"]);
+    import(&node, source.as_ref(), &["--merge"]).ok();
+    let keys = node.run(["kv", "get", "", "--prefix", "--keys-only", "--json"]).json();
+    let created = keys["kvs"].as_array().unwrap().iter().map(|it| it["create_revision"].as_i64().unwrap());
+    assert_eq!(created.len() as i64, KEYS);
+    assert!(created.rev().is_sorted());
 }

@@ -37,7 +37,6 @@ fn one_survivor_reports_the_loss_and_becomes_a_new_cluster() {
     let plan = offline(&["recover", "--data-dir", &data, "--dry-run", "--json"]).json();
     assert_eq!(plan["removed_nodes"].as_array().unwrap().len(), 2);
     assert_eq!(plan["lost_machines"].as_array().unwrap().len(), 2, "{plan}");
-    // The second time stands for the repetition of an interrupted recovery.
     for _ in 0..2 {
         offline(&["recover", "--data-dir", &data, "--yes"]).ok();
     }
@@ -65,6 +64,39 @@ fn assert_turned_away(root: &Path, name: &str) {
     assert!(log.lines().map_while(Result::ok).any(|line| line.contains("After `statehouse recover`")));
     rustix::process::kill_process(pid, Signal::TERM).unwrap();
     assert!(ending.join().unwrap().success());
+}
+
+#[test]
+fn a_recovery_that_was_killed_at_any_sync_can_be_repeated() {
+    let root = directory();
+    let ([a, b, c], library) = (three_nodes(root.path()), shared_library(root.path(), "fatal_sync"));
+    a.run(["kv", "put", "colour", "blue"]).ok();
+    wait_replicated(&c, "kv", 3);
+    for node in [c, b, a] {
+        node.kill();
+    }
+    let mut unfinished = 0;
+    for sync in 1.. {
+        let copy = directory();
+        let data = path(copy.path(), "c");
+        run_with(Command::new("cp").args(["-a", &path(root.path(), "c"), &data]), b"").ok();
+        let (recover, mut doomed) = (["recover", "--data-dir", &data, "--yes"], program());
+        doomed.args(recover).env("LD_PRELOAD", &library).env("FATAL_SYNC", sync.to_string());
+        let first = run_with(&mut doomed, b"");
+        if first.code == 0 {
+            break;
+        }
+        assert_eq!(first.code, -1, "sync {sync}: {first:?}");
+        if Path::new(&data).join("unfinished").exists() {
+            unfinished += 1;
+            run_with(&mut serve(copy.path(), "c", &[]), b"").failed(1, &["`statehouse recover` again"]);
+        }
+        offline(&recover).ok();
+        let node = start(copy.path(), "c", &[]);
+        node.run(["kv", "put", "after", "1"]).ok();
+        assert_eq!(node.run(["kv", "get", "colour"]).ok(), "blue", "sync {sync}");
+    }
+    assert!(unfinished >= 3, "only {unfinished} kills fell between the first and the last change");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Runs each command that changes something twice, and again after it was killed. `commands.txt` lists them.
 
-mod proxy;
+pub mod proxy;
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -71,7 +71,7 @@ impl Player {
     fn start() -> Player {
         let node = Node::temporary(&["--name", "a"]).with_kv();
         let directory = node.directory();
-        for guest in ["courier", "tariff", "notes"] {
+        for guest in ["courier", "tariff", "notes", "lots"] {
             fs::copy(component(guest), directory.join(format!("{guest}.wasm"))).unwrap();
         }
         push_copy(&node, directory, "courier");

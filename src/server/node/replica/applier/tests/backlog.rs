@@ -3,12 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use statehouse_internal_client::diagnosis::Diagnosis;
+
 use super::{Rig, command, entry, until};
 use crate::catalog::BalanceSettings;
 use crate::id::{Index, Term};
 use crate::node::replica::Replica;
 use crate::node::replica::backlog::BYTES_MAX;
 use crate::node::replica::workers::fairness::Fairness;
+use crate::node::rpc::{Transfer, Transfers};
 use crate::raft::Role;
 use crate::{channel, priority};
 
@@ -77,6 +80,11 @@ async fn a_follower_with_a_full_backlog_takes_no_entries_stops_no_majority_and_r
         add().await;
     }
     until("the lag is reported", async || problem().contains("m (")).await;
+    until("the doctor finds it through the leader", async || {
+        let findings = Diagnosis::of(rigs[0].node.survey().await, &[]).findings;
+        findings.iter().any(|it| it.check.name == "lag" && it.check.problem.contains("m ("))
+    })
+    .await;
     assert!(log().await.last < ignored.0);
     let metrics = slow.node.metrics().await;
     let metric = |name: &str| metrics.lines().find_map(|line| line.strip_prefix(name)?.parse::<f64>().ok());
@@ -110,6 +118,31 @@ async fn a_replica_that_is_elected_with_a_backlog_hands_over_to_a_ready_one() {
     assert!(slow.read_state().applied.index < unapplied);
 
     drop(release);
+    for rig in &rigs {
+        rig.node.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_balancer_makes_a_replica_leader_only_when_it_has_applied_its_backlog() {
+    let rigs = Rig::three("courier").await;
+    let (first, slow) = (&rigs[0].node, rigs[2].machine().0);
+    let pause = BalanceSettings { paused: Some(true), ..BalanceSettings::default() };
+    first.configure_balance(pause).await.unwrap();
+    first.unpin_leader("m").await.unwrap();
+    let status = async || rigs[2].node.parts.router.group_status(slow.group).await.unwrap();
+    let balance = async || {
+        let transfer = Transfer { group: slow.group.0, to: status().await.replica.0 };
+        first.parts.balancer.transfer_here(Transfers(vec![transfer])).await;
+        status().await.standing.term
+    };
+    let term = status().await.standing.term;
+    let release = block_applier(&slow).await;
+    first.apply("m", "add 1".into()).await.unwrap();
+    assert_eq!(balance().await, term);
+
+    drop(release);
+    until("the ready replica leads", async || Some(balance().await) == slow.leading_term()).await;
     for rig in &rigs {
         rig.node.shutdown().await;
     }
