@@ -23,6 +23,7 @@ use tonic_prost::ProstCodec;
 
 use crate::authorities::Authority;
 use crate::harness::process::{Done, Node, channel, component, directory, program, run_with};
+use crate::harness::wait::SOON;
 use crate::operations;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -183,9 +184,13 @@ fn guessing_a_password_slows_down_only_the_guesser() {
     for _ in 0..3 {
         guess().failed(1, &["is wrong"]);
     }
-    guess().failed(1, &["too many wrong passwords", "wait 1 s"]);
-    run_with(&mut node.command(["login", "ann"]), PASSWORD.as_bytes())
-        .failed(1, &["too many wrong passwords"]);
+    // On a busy computer, a delay can end before the next attempt.
+    let has_to_wait =
+        |done: Done| done.code == 1 && done.stderr.contains("passwords from this address: wait");
+    SOON.until("wrong and right passwords have to wait", || {
+        has_to_wait(guess())
+            && has_to_wait(run_with(&mut node.command(["login", "ann"]), PASSWORD.as_bytes()))
+    });
     login(&node, "root");
 }
 

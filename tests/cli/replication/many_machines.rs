@@ -26,7 +26,8 @@ fn idle_machines_keep_their_state_and_end_their_leases_through_a_failover_and_re
     };
     let add = |client: Client, sum: &'static str| {
         runtime.block_on(for_each_machine(13, async |name| {
-            let outcome = client.apply(&name, "add 1").await.unwrap().outcome;
+            // A busy computer can have an election at any time.
+            let outcome = client.apply_idempotent(&name, "add 1", sum).await.unwrap().outcome;
             assert_eq!(outcome, Outcome::Ok(sum.into()), "{name}");
         }));
     };
@@ -46,7 +47,6 @@ fn idle_machines_keep_their_state_and_end_their_leases_through_a_failover_and_re
     });
 
     cluster.kill(2);
-    // A command that is forwarded to the dead node would have an unknown outcome.
     runtime.block_on(for_each_machine(13, async |name| {
         let count = async || client.query(&name, "count", Consistency::Linearizable).await;
         WAIT.until_async("a leader is elected", async || count().await.is_ok()).await;
