@@ -3,14 +3,15 @@
 //!
 //! Each node applies the log in instances of its own, and loses them in a crash. Leaders and operators act on
 //! the state of their node, however stale. The checks: all replicas have the same hash, the data is that of a
-//! model that copies the whole state at each upgrade, guards fire when they must and lose nothing, and all
-//! undo rows are deleted in the end.
+//! model that copies the whole state at each upgrade, guards fire when they must and lose nothing, no change
+//! is applied after an outdated check, and all undo rows are deleted in the end.
 //!
 //! # Layout
-//! - [`replica`]: a machine on one node; [`oracle`]: the model
+//! - [`replica`]: a machine on one node; [`oracle`]: the model; [`tripwire`]: its part for checks
 
 mod oracle;
 mod replica;
+mod tripwire;
 
 use std::collections::BTreeMap;
 
@@ -22,7 +23,7 @@ use crate::entry::Entry;
 use crate::id::{ClusterVersion, Digest, GroupId, Index, NodeId, Term};
 use crate::machine::batch::{Act, Grant, Operation, Upgrade};
 use crate::machine::guest::World;
-use crate::machine::versions::{History, Rollback, Safeguards, VersionAct};
+use crate::machine::versions::{CheckedUpgrade, History, Rollback, Safeguards, VersionAct};
 use crate::raft::simulation::workload::{Asked, Fate, Tenant, Token, WorkloadProposal, run_until_settled};
 use crate::raft::simulation::{Rng, seeds};
 
@@ -90,22 +91,37 @@ fn draw_input(world: World, rng: &mut Rng) -> String {
     change + ending.unwrap_or(&"")
 }
 
+/// An upgrade by a node that sees `state`. Most of those of a stored machine depend on a check.
+fn draw_upgrade(subject: &Subject, state: &State, rng: &mut Rng) -> Operation {
+    let world = subject.world;
+    let upgrade = Upgrade {
+        module: vec![1 + rng.below(4) as u8; 32],
+        // The lease shows how often a repeated upgrade has run.
+        argument: if rng.one_in(3) { draw_input(world, rng).into() } else { "grant 100000".into() },
+        keep_ms: rng.below(5) * 4_000,
+        guard_ms: rng.below(3) * 4_000,
+        guard_crashes: 1 + rng.below(3) as u32,
+    };
+    if world == World::Resident || rng.one_in(5) {
+        return Act::Upgrade(upgrade).into();
+    }
+    let present = state.applied.module.expect("it is created").0.to_vec();
+    let tripwire = subject.oracle.tripwire.draw_index(rng);
+    VersionAct::Upgrade(Box::new(CheckedUpgrade { upgrade, present, tripwire })).into()
+}
+
 /// The request of a client or an operator who sees `state`.
-fn draw_request(world: World, state: &State, now_ms: u64, rng: &mut Rng) -> Option<Operation> {
+fn draw_request(subject: &Subject, state: &State, now_ms: u64, rng: &mut Rng) -> Option<Operation> {
     let history = History::read(&*state.rows).expect("memory has no faults");
     let safeguards = Safeguards::read(&*state.rows).expect("memory has no faults");
     let rollback = Rollback { last_index: history.last_index(), ..Rollback::default() };
     Some(match rng.below(60) {
-        0..5 => Act::Upgrade(Upgrade {
-            module: vec![1 + rng.below(4) as u8; 32],
-            // The lease shows how often a repeated upgrade has run.
-            argument: if rng.one_in(3) { draw_input(world, rng).into() } else { "grant 100000".into() },
-            keep_ms: rng.below(5) * 4_000,
-            guard_ms: rng.below(3) * 4_000,
-            guard_crashes: 1 + rng.below(3) as u32,
-        })
-        .into(),
-        5 => VersionAct::Rollback(Rollback { module: history.previous()?.0.to_vec(), ..rollback }).into(),
+        0..5 => draw_upgrade(subject, state, rng),
+        5 => {
+            let (module, tripwire) =
+                (history.previous()?.0.to_vec(), subject.oracle.tripwire.draw_index(rng));
+            VersionAct::Rollback(Rollback { module, tripwire, ..rollback }).into()
+        }
         6..9 => {
             let module = safeguards.kept_at(now_ms)?.module.clone();
             VersionAct::Rollback(Rollback { module, with_state: true, ..rollback }).into()
@@ -114,7 +130,8 @@ fn draw_request(world: World, state: &State, now_ms: u64, rng: &mut Rng) -> Opti
         10..12 => Act::OpenSession(Grant { ttl_ms: 100_000, id: 0 }).into(),
         12 => VersionAct::Seed(vec![rng.below(256) as u8; 32]).into(),
         13 => VersionAct::Isolate(rng.below(2) == 0).into(),
-        _ => Operation::command(draw_input(world, rng).into()),
+        14..21 if subject.world == World::Stored => VersionAct::Tripwire(tripwire::proposed()).into(),
+        _ => Operation::command(draw_input(subject.world, rng).into()),
     })
 }
 
@@ -180,14 +197,17 @@ impl Tenant for Upgrades {
 
     fn wants(&mut self, asked: &Asked, rng: &mut Rng) -> Vec<WorkloadProposal> {
         let Some(clock) = asked.leader_clock.filter(|_| self.pending < 20) else { return Vec::new() };
-        let subject = self.subject(asked.group);
+        let subject: &Subject = self.subject(asked.group);
         let state = &subject.replicas[&asked.node].state;
         let mut operations = Vec::new();
         if rng.one_in(6) {
             operations.extend(next_step(state, clock.0, asked.calm).map(Operation::from));
+            if asked.calm && subject.oracle.tripwire.is_set() {
+                operations.push(Operation::command(tripwire::tripping_command().into()));
+            }
         }
         if asked.busy && !asked.calm && rng.one_in(5) {
-            operations.extend(draw_request(subject.world, state, clock.0, rng));
+            operations.extend(draw_request(subject, state, clock.0, rng));
         }
         let propose = |operation| {
             (self.last_token, self.pending) = (self.last_token + 1, self.pending + 1);
@@ -223,7 +243,7 @@ fn run(seed: u64, mistake: Option<Mistake>) -> Vec<(&'static str, u64)> {
 #[test]
 fn rollbacks_and_guards_keep_their_promises_whatever_happens() {
     /// The number of names in the counts.
-    const KINDS: usize = 9;
+    const KINDS: usize = 12;
     super::assert_frequent(seeds(30), KINDS, 5, run);
 }
 

@@ -3,6 +3,7 @@
 use prost::Message;
 
 use super::replica::State;
+use super::tripwire::TripwireModel;
 use crate::id::{Digest, Revision};
 use crate::machine::batch::{Act, Batch, Operation, Upgrade};
 use crate::machine::isolation::is_isolated;
@@ -11,7 +12,7 @@ use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
 use crate::machine::random::SEED_ROW;
 use crate::machine::scripted_guest::{Memory, text_of};
 use crate::machine::versions::{
-    CHANGES_MAX, History, KeptState, Rollback, Safeguards, VersionAct, VersionStep,
+    CHANGES_MAX, CheckedUpgrade, History, KeptState, Rollback, Safeguards, VersionAct, VersionStep,
 };
 use crate::machine::view::{Table, View};
 use crate::node::simulation::Counts;
@@ -46,6 +47,7 @@ pub(super) struct Oracle {
     /// No rollback changes these two.
     seed: Option<Vec<u8>>,
     is_isolated: bool,
+    pub tripwire: TripwireModel,
     pub counts: Counts,
 }
 
@@ -65,6 +67,7 @@ impl Oracle {
             time_ms: 0,
             seed: None,
             is_isolated: false,
+            tripwire: TripwireModel::default(),
             counts,
         }
     }
@@ -76,7 +79,11 @@ impl Oracle {
         if self.kept.take_if(|(_, until_ms)| *until_ms <= state.applied.time.0).is_some() {
             self.counts.add("expired state");
         }
+        self.tripwire.expire(self.time_ms);
         batch.operations.iter().zip(outcomes).for_each(|(operation, first)| self.follow(operation, first));
+        if self.tripwire.end_batch() {
+            self.counts.add("tripped tripwire");
+        }
         let safeguards = Safeguards::read(&*state.rows).expect("memory has no faults");
         assert_eq!(safeguards.has_guard_fired(), matches!(self.guard, Some((_, 0))), "the guard miscounts");
         assert_eq!(safeguards.kept_at(self.time_ms).is_some(), self.kept.is_some(), "a state is kept or not");
@@ -127,6 +134,8 @@ impl Oracle {
                     let failed = self.guard.take_if(|(_, left)| *left == 0 && gives_up);
                     self.has_alarm |= failed.is_some();
                 }
+                (VersionAct::Tripwire(_), _) => self.tripwire.set(first.index.0, self.time_ms),
+                (VersionAct::Upgrade(checked), _) => self.upgrade_checked(checked, outcome),
                 (VersionAct::Confirm(()), _) => (self.kept, self.guard, self.has_alarm) = (None, None, false),
                 (VersionAct::Seed(seed), _) => self.seed = Some(seed.clone()),
                 (VersionAct::Isolate(is_on), Outcome::Ok(_)) => self.is_isolated = *is_on,
@@ -139,6 +148,20 @@ impl Oracle {
                 ) => {}
             },
             _ => {}
+        }
+    }
+
+    fn upgrade_checked(&mut self, checked: &CheckedUpgrade, outcome: &Outcome) {
+        let is_outdated = checked.present != self.present.module.0 || !self.tripwire.allows(checked.tripwire);
+        let is_refused = matches!(outcome, Outcome::Host(HostCode::Invalid));
+        assert_eq!(is_refused, is_outdated, "an upgrade must be refused exactly if its check is outdated");
+        if is_outdated {
+            self.counts.add("outdated upgrade");
+        } else if checked.tripwire != 0 {
+            self.counts.add("upgrade with a tripwire");
+        }
+        if let Outcome::Ok(_) = outcome {
+            self.upgrade(&checked.upgrade);
         }
     }
 
@@ -161,6 +184,7 @@ impl Oracle {
             return;
         }
         self.counts.add("upgrade");
+        self.tripwire.remove();
         let is_suspect = last.is_none() || self.has_alarm || matches!(self.guard, Some((_, 0)));
         if self.kept.as_ref().is_some_and(|(kept, _)| is_suspect || is_same && kept.module != module) {
             self.counts.add("upgrade that leaves the kept state");
@@ -189,6 +213,8 @@ impl Oracle {
     }
 
     fn roll_back(&mut self, rollback: &Rollback, answer: &[u8], first: &OutcomeAt) {
+        assert!(self.tripwire.allows(rollback.tripwire), "a rollback is applied after an outdated check");
+        self.tripwire.remove();
         let guard = self.guard.take();
         (self.last_upgrade, self.has_alarm) = (None, false);
         if rollback.with_state {
@@ -208,8 +234,14 @@ impl Oracle {
     fn run(&mut self, input: &[u8]) {
         for action in text_of(input).split("; ") {
             match action.split(' ').collect::<Vec<_>>()[..] {
-                ["set" | "remember", key, value] => drop(self.present.data.insert(key.into(), value.into())),
-                ["delete", key] => drop(self.present.data.remove(key)),
+                ["set" | "remember", key, value] => {
+                    self.present.data.insert(key.into(), value.into());
+                    self.tripwire.note_write(key, Some(value));
+                }
+                ["delete", key] => {
+                    self.present.data.remove(key);
+                    self.tripwire.note_write(key, None);
+                }
                 ["grant", _] => self.present.timers += 1,
                 _ => {}
             }
