@@ -74,6 +74,7 @@ impl UpgradeCommand {
             before.as_ref().and_then(|machine| machine.outbox.as_ref()).is_some_and(|outbox| outbox.paused);
         let is_other = before.as_ref().is_none_or(|machine| machine.module != module);
         let tables = self.compare(client, &module, self.accept_data_loss && is_other).await?;
+        let (is_unchecked, tables) = (tables.is_none() && interface.is_some(), tables.unwrap_or_default());
         if !global.json {
             self.warnings(&tables).into_iter().for_each(output::notice);
         }
@@ -94,6 +95,9 @@ impl UpgradeCommand {
         let mut machine = machine.ok_or_else(|| Error::Unknown("an answer without a machine".into()))?;
         let versions = machine.versions.take();
         let machine = MachineInfo::try_from(machine)?;
+        if is_unchecked {
+            output::notice("warning: the node's release does not check tables and tasks before an upgrade");
+        }
         if is_paused {
             output::notice(pause_warning(&machine.name, self.guard.is_some()));
         }
@@ -127,11 +131,11 @@ impl UpgradeCommand {
         client: &Client,
         module: &str,
         check_data: bool,
-    ) -> Result<v1::CompareTablesResponse, Error> {
+    ) -> Result<Option<v1::CompareTablesResponse>, Error> {
         let _progress = Progress::start("checking the machine's tables");
         let (name, module) = (self.name.clone(), module.to_owned());
         let request = v1::CompareTablesRequest { name, module, check_data, rollback: false };
-        Ok(client.compare_tables(request).await?.unwrap_or_default())
+        client.compare_tables(request).await
     }
 
     /// The warnings that come before the upgrade.
@@ -164,8 +168,8 @@ impl UpgradeCommand {
         // No tripwire can select the harmful writes of a module whose types are unknown.
         if tables.first_description && !self.accept_data_loss {
             let checked = self.compare(client, &machine.module.to_string(), true).await;
-            let losses =
-                checked.context("the upgrade is done, but the last rows were not checked")?.data_losses;
+            let unchecked = "the upgrade is done, but the last rows were not checked";
+            let losses = checked.context(unchecked)?.context(unchecked)?.data_losses;
             let heading = "the upgrade is done, but data that was written during its check does not fit:";
             anyhow::ensure!(
                 losses.is_empty(),

@@ -18,10 +18,15 @@ fn stub(channel: Connection) -> TablesClient<Connection> {
 }
 
 impl Client {
-    /// The JSON that describes a machine's tables; `None` if it has none, or the node is too old to know.
+    /// The JSON that describes a machine's tables; `None` if it has none, the user may not see it, or the
+    /// node is too old to know.
     #[doc(hidden)]
     pub async fn table_description(&self, machine: &str) -> Result<Option<String>, Error> {
-        Ok(Some(self.describe_tables(machine).await?.description).filter(|json| !json.is_empty()))
+        match self.describe_tables(machine).await {
+            // Earlier releases require the right `administer` for the calls that they do not know.
+            Err(Error::Denied(_)) => Ok(None),
+            described => Ok(Some(described?.description).filter(|json| !json.is_empty())),
+        }
     }
 
     #[doc(hidden)]

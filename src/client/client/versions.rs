@@ -34,7 +34,8 @@ impl Client {
         self.waiting_for_compilers().call(RetryPolicy::IfNotDone, message, call).await
     }
 
-    /// Compares a machine's tables and tasks with a module's. `None` from a node of an earlier release.
+    /// Compares a machine's tables and tasks with a module's. `None` from a node of an earlier release, and
+    /// for a user who may not change the machine.
     #[doc(hidden)]
     pub async fn compare_tables(
         &self,
@@ -44,6 +45,8 @@ impl Client {
             |channel, message| async move { MachinesClient::new(channel).compare_tables(message).await };
         match self.waiting_for_compilers().call(RetryPolicy::Always, message, call).await {
             Err(Error::Invalid(why)) if why.contains("does not know this call") => Ok(None),
+            // Earlier releases require the right `administer` for the calls that they do not know.
+            Err(Error::Denied(_)) => Ok(None),
             compared => compared.map(Some),
         }
     }
