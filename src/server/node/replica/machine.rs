@@ -107,7 +107,9 @@ impl OpenMachine {
                 && Safeguards::read(view)
                     .is_ok_and(|found| found.alarm.is_none() && found.kept_at(0).is_none())
                 && view.get(Table::Store, PROGRESS_KEY).is_ok_and(|row| {
-                    index_progress(&row.unwrap_or_default()).iter().all(|pass| pass.failed == 0)
+                    index_progress(&row.unwrap_or_default())
+                        .iter()
+                        .all(|pass| pass.is_done && pass.failed == 0 && pass.duplicates == 0)
                 });
         if has_nothing {
             self.nothing_to_report_at.store(index, Ordering::Relaxed);
