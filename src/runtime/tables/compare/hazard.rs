@@ -78,7 +78,7 @@ pub(super) enum Test {
     Member(String, Option<(RowType, String)>),
     /// A value with this case or flag.
     Case(String),
-    /// A member, case or flag that is none of these.
+    /// A member or flag that is none of these.
     OtherName(Vec<String>),
     /// A value of this type.
     Fits(RowType),
@@ -149,6 +149,8 @@ impl Test {
     fn check<'v>(&self, value: &'v Value) -> Option<&'v str> {
         let is_found = match self {
             Test::Always | Test::OtherVersion(_) | Test::Key(..) => unreachable!("these need no value"),
+            // Another hazard reports a text in place of a record or of flags, without quoting it.
+            Test::OtherName(_) if value.is_string() => false,
             Test::OtherName(known) => {
                 return names_in(value).into_iter().find(|name| known.iter().all(|own| own != name));
             }

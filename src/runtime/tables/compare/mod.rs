@@ -1,7 +1,7 @@
 //! Finds the changes of a module that would lose or hide rows, or orphan waiting timers and replies.
 //!
 //! Comparing two descriptions gives hazards: each selects the data that one change would harm. A hazard is a
-//! loss only if the machine has such data. No text quotes a key or a value.
+//! loss only if the machine has such data. Texts quote no data but the names of unknown members and flags.
 //!
 //! # Layout
 //! - `hazard`: one change, with the test for its data
