@@ -95,6 +95,7 @@ pub fn generate(examples: &[TestAction], words: &[Vec<u8>], seed: u64, count: us
 
 /// Replaces nine in ten of the commands and queries with calls that are generated from the types of
 /// `interface`. The rest stay, to test how the machine refuses them.
+#[doc(hidden)]
 pub fn make_typed(actions: &mut [TestAction], interface: &Interface, seed: u64) {
     let (mut chance, mut values) = (Rng::of(seed ^ 0x7479_7065_6400), Rng::of(seed ^ 0x7661_6c75_6500));
     let mut sampler = Sampler::new(|end| values.below(end));
