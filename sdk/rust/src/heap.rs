@@ -43,7 +43,9 @@ impl Heap {
     /// Takes a block from the buffer, if it fits.
     fn take(&self, layout: Layout) -> Option<*mut u8> {
         let start = self.start().addr();
-        let offset = (start + self.used_bytes.get()).checked_next_multiple_of(layout.align())? - start;
+        // An alignment is a power of two.
+        let used_bytes = self.used_bytes.get();
+        let offset = used_bytes + ((start + used_bytes).wrapping_neg() & (layout.align() - 1));
         self.used_bytes.set(offset.checked_add(layout.size()).filter(|&end| end <= BUFFER_BYTES)?);
         self.blocks.set(self.blocks.get() + 1);
         Some(self.start().wrapping_add(offset))

@@ -40,7 +40,8 @@ impl Error {
 
     /// Puts the name of a field or case before the path.
     #[cold]
-    pub(crate) fn in_field(mut self, name: &str) -> Error {
+    #[doc(hidden)]
+    pub fn in_field(mut self, name: &str) -> Error {
         self.0.path.insert_str(0, &format!(".{name}"));
         self
     }
@@ -146,6 +147,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a string.
+    #[inline]
     pub fn text(&mut self) -> Result<Cow<'a, str>, Error> {
         self.string(&"string")
     }
@@ -160,33 +162,54 @@ impl<'a> Reader<'a> {
         self.inlined_record(expected, fields, read)
     }
 
-    /// Like [`record`](Reader::record), but faster, at the price of more code for each use.
-    #[inline(always)]
+    /// Like [`record`](Reader::record), with a closure that is not behind a reference.
+    #[inline]
     pub fn inlined_record(
         &mut self,
         expected: &dyn fmt::Display,
         fields: &[Member],
         mut read: impl FnMut(&mut Reader<'a>, usize) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        // Fields usually come in declared order.
-        let mut next = 0;
-        let mut more = self.open(b'{', b'}', expected)?;
-        while more {
-            let index = if fields.get(next).is_some_and(|field| self.take_key(field.name)) {
-                Some(next)
-            } else {
-                self.any_field(fields)?
-            };
-            match index {
-                Some(index) => {
-                    read(self, index).map_err(|error| error.in_field(fields[index].name))?;
-                    next = index + 1;
-                }
-                None => self.skip()?,
-            }
-            more = self.separator(b'}')?;
+        let mut next = if self.begin_record(expected)? { self.next_field(fields, true)? } else { None };
+        while let Some(index) = next {
+            read(self, index).map_err(|error| error.in_field(fields[index].name))?;
+            next = self.next_field(fields, false)?;
         }
         Ok(())
+    }
+
+    /// Enters a record. Returns whether it has a field; if not, it has ended.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn begin_record(&mut self, expected: &dyn fmt::Display) -> Result<bool, Error> {
+        self.open(b'{', b'}', expected)
+    }
+
+    /// Consumes exactly these bytes, if they come next.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn take_exactly(&mut self, text: &str) -> bool {
+        let end = self.at + text.len();
+        let is_next =
+            self.json.as_bytes().get(self.at..end).is_some_and(|next| words::equal(next, text.as_bytes()));
+        if is_next {
+            self.at = end;
+        }
+        is_next
+    }
+
+    /// Reads the key of a record's next known field, and returns its index; `None` after the record's end.
+    /// With `is_first`, no comma comes before it.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn next_field(&mut self, fields: &[Member], mut is_first: bool) -> Result<Option<usize>, Error> {
+        while std::mem::take(&mut is_first) || self.separator(b'}')? {
+            match self.any_field(fields)? {
+                None => self.skip()?,
+                index => return Ok(index),
+            }
+        }
+        Ok(None)
     }
 
     /// Reads the value of a field into a slot that must be empty.
@@ -353,13 +376,11 @@ impl<'a> Reader<'a> {
 
     /// Consumes `word` if it comes next.
     #[doc(hidden)]
+    #[inline(always)]
     pub fn take_word(&mut self, word: &str) -> bool {
-        let start = self.at;
-        let is_next = self.peek() == word.bytes().next() && self.word() == word;
-        if !is_next {
-            self.at = start;
-        }
-        is_next
+        self.peek() == word.bytes().next()
+            && !self.json.as_bytes().get(self.at + word.len()).is_some_and(is_in_word)
+            && self.take_exactly(word)
     }
 
     /// Reads the name of a case. Also returns whether a value follows, and where the case starts.
@@ -472,19 +493,6 @@ impl<'a> Reader<'a> {
         if self.take(b':') { Ok(key) } else { Err(self.expected(&"`:`")) }
     }
 
-    /// Consumes `"name":` if exactly these bytes come next.
-    #[inline(always)]
-    fn take_key(&mut self, name: &str) -> bool {
-        let is_next = match self.json.as_bytes().get(self.at..self.at + name.len() + 3) {
-            Some([b'"', found @ .., b'"', b':']) => words::equal(found, name.as_bytes()),
-            _ => false,
-        };
-        if is_next {
-            self.at += name.len() + 3;
-        }
-        is_next
-    }
-
     /// Reads the characters of a number, `true`, `false` or `null`, without checking them.
     fn word(&mut self) -> &'a str {
         self.peek();
@@ -496,22 +504,21 @@ impl<'a> Reader<'a> {
 
     #[inline(always)]
     fn string(&mut self, expected: &dyn fmt::Display) -> Result<Cow<'a, str>, Error> {
-        match self.short_string() {
+        match self.plain_string() {
             Some(text) => Ok(Cow::Borrowed(text)),
             None => self.any_string(expected),
         }
     }
 
-    /// Reads a string of less than 16 bytes without escapes, if one comes next and is not near the end.
-    #[inline(always)]
-    fn short_string(&mut self) -> Option<&'a str> {
-        let [b'"', window @ ..] = self.json.as_bytes().get(self.at..)?.first_chunk::<17>()? else {
-            return None;
-        };
-        let (start, len) = (self.at + 1, words::len_in_window(window, words::escapes));
-        let text = self.json.get(start..start + len).filter(|_| window.get(len) == Some(&b'"'))?;
-        self.at = start + len + 1;
-        Some(text)
+    /// Reads a string without escapes, if one comes next.
+    #[inline(never)]
+    pub(crate) fn plain_string(&mut self) -> Option<&'a str> {
+        let [b'"', rest @ ..] = self.json.as_bytes().get(self.at..)? else { return None };
+        let len = words::len_before(rest, words::escapes);
+        rest.get(len).filter(|end| **end == b'"')?;
+        self.at += len + 2;
+        // SAFETY: these bytes lie between two ASCII characters of a `str`.
+        Some(unsafe { str::from_utf8_unchecked(&rest[..len]) })
     }
 
     #[inline(never)]

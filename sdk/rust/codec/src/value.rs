@@ -225,7 +225,10 @@ impl Type for String {
     }
 
     fn read(reader: &mut Reader) -> Result<String, Error> {
-        reader.text().map(Cow::into_owned)
+        match reader.plain_string() {
+            Some(text) => Ok(text.to_owned()),
+            None => reader.text().map(Cow::into_owned),
+        }
     }
 
     fn write_sortable(&self, to: &mut Vec<u8>) {

@@ -36,20 +36,15 @@ fn below(word: u64, limit: u8) -> u64 {
 /// The number of bytes before the first that `marks` finds. It must find the zeros that pad the last word.
 #[inline(always)]
 pub fn len_before(bytes: &[u8], marks: impl Fn(u64) -> u64) -> usize {
-    let mut len = 0;
-    loop {
-        match marks(first_word(&bytes[len..])) {
-            0 => len += 8,
-            marks => return len + marks.trailing_zeros() as usize / 8,
+    let mut rest = bytes;
+    let found = loop {
+        let Some((word, after)) = rest.split_first_chunk() else { break marks(first_word(rest)) };
+        match marks(u64::from_le_bytes(*word)) {
+            0 => rest = after,
+            found => break found,
         }
-    }
-}
-
-/// Like [`len_before`], without a loop. Returns 16 if `marks` finds no byte.
-#[inline(always)]
-pub fn len_in_window(window: &[u8; 16], marks: impl Fn(u64) -> u64) -> usize {
-    let (first, second) = (marks(first_word(window)), marks(first_word(&window[8..])));
-    (u128::from(first) | u128::from(second) << 64).trailing_zeros() as usize / 8
+    };
+    bytes.len() - rest.len() + found.trailing_zeros() as usize / 8
 }
 
 /// Marks the first zero.
@@ -61,8 +56,10 @@ pub fn zeros(word: u64) -> u64 {
 /// Marks the first byte that JSON must escape in a string.
 #[inline(always)]
 pub fn escapes(word: u64) -> u64 {
-    let equal = |byte: u8| zeros(word ^ (ONES * u64::from(byte)));
-    below(word, 0x20) | equal(b'"') | equal(b'\\')
+    // Flipping one bit moves the quote to just above the control characters, and keeps those among them.
+    let low = (word ^ (ONES * 2)).wrapping_sub(ONES * 0x21);
+    let backslashes = (word ^ (ONES * u64::from(b'\\'))).wrapping_sub(ONES);
+    (low | backslashes) & !word & (ONES << 7)
 }
 
 /// Whether two strings are equal.
@@ -78,8 +75,14 @@ pub fn equal(a: &[u8], b: &[u8]) -> bool {
         4..=8 => have_equal_ends::<4>(a, b),
         9..=16 => have_equal_ends::<8>(a, b),
         ..4 => first_word(a) == first_word(b),
-        _ => a == b,
+        _ => have_equal_ends::<8>(a, b) && have_equal_words(a, b),
     }
+}
+
+/// WebAssembly's `memcmp` compares single bytes.
+#[inline(never)]
+fn have_equal_words(a: &[u8], b: &[u8]) -> bool {
+    a.as_chunks::<8>().0.iter().zip(b.as_chunks().0).all(|(a, b): (_, &[u8; 8])| a == b)
 }
 
 /// The bits that any of four words has.
@@ -98,11 +101,35 @@ pub fn utf8(bytes: &[u8]) -> Result<&str, Utf8Error> {
             words.iter().fold(first_word(rest), |all, word| all | u64::from_le_bytes(*word))
         }
     };
-    if all & (ONES << 7) != 0 {
+    if all & (ONES << 7) != 0 && !is_utf8(bytes) {
         return str::from_utf8(bytes);
     }
-    // SAFETY: no byte has its top bit set, and ASCII is valid UTF-8.
+    // SAFETY: the bytes are ASCII, or have been checked.
     Ok(unsafe { str::from_utf8_unchecked(bytes) })
+}
+
+/// Whether the bytes are UTF-8. Unlike the standard library, it also skips short runs of ASCII at once.
+#[inline(never)]
+fn is_utf8(mut rest: &[u8]) -> bool {
+    loop {
+        // The zeros that pad the last word continue no character.
+        let word = first_word(rest);
+        let len = if word & 0x80 == 0 {
+            (word & (ONES << 7)).trailing_zeros() as usize / 8
+        } else if word & 0xc0e0 == 0x80c0 && word & 0x1e != 0 {
+            2
+        } else if word & 0xc0_c0f0 == 0x80_80e0 && !matches!(word & 0x200f, 0 | 0x200d) {
+            // Neither overlong nor a surrogate.
+            3
+        } else if word & 0xc0c0_c0f8 == 0x8080_80f0 && matches!((word & 7) << 2 | (word >> 12) & 3, 1..=16) {
+            // In one of the planes 1 to 16.
+            4
+        } else {
+            return false;
+        };
+        let Some(after) = rest.get(len..) else { return true };
+        rest = after;
+    }
 }
 
 /// Appends `bytes` between two constants of at most 8 bytes each.
@@ -150,13 +177,16 @@ pub fn append_short(
 /// constant length, and the capacity is checked once.
 #[inline(always)]
 fn append_words(before: &[u8], words: u128, len: usize, after: &[u8], to: &mut Vec<u8>) {
-    let (start, end) = (to.len(), before.len() + len.min(16));
-    to.extend_from_slice(&[0; 32]);
-    let window: &mut [u8; 32] = to.last_chunk_mut().expect("the window has been appended");
-    window[..before.len()].copy_from_slice(before);
-    window[before.len()..][..16].copy_from_slice(&words.to_le_bytes());
-    window[end..end + after.len()].copy_from_slice(after);
-    to.truncate(start + end + after.len());
+    let end = before.len() + len.min(16);
+    to.reserve(before.len() + 16 + after.len());
+    // SAFETY: all three copies lie in the reserved room, and together they fill the added length.
+    unsafe {
+        let (start, room) = (to.len(), to.spare_capacity_mut().as_mut_ptr().cast::<u8>());
+        room.copy_from_nonoverlapping(before.as_ptr(), before.len());
+        room.add(before.len()).cast::<[u8; 16]>().write(words.to_le_bytes());
+        room.add(end).copy_from_nonoverlapping(after.as_ptr(), after.len());
+        to.set_len(start + end + after.len());
+    }
 }
 
 #[inline(never)]
@@ -239,6 +269,22 @@ mod tests {
     }
 
     #[test]
+    fn the_check_of_utf8_agrees_with_the_standard_library() {
+        let edges = [0, 0x7f, 0x80, 0xbf, 0xc0];
+        let ends = edges.map(|third| edges.map(|fourth| [third, fourth]));
+        for (start, end) in
+            (0x7f00..=u16::MAX).flat_map(|start| ends.as_flattened().iter().map(move |end| (start, end)))
+        {
+            let (mut bytes, at) = ([b'a'; 20], usize::from(start % 7));
+            bytes[at..at + 2].copy_from_slice(&start.to_be_bytes());
+            bytes[at + 2..at + 4].copy_from_slice(end);
+            for bytes in [&bytes[..], &bytes[..8]] {
+                assert_eq!(is_utf8(bytes), str::from_utf8(bytes).is_ok(), "{bytes:x?}");
+            }
+        }
+    }
+
+    #[test]
     fn every_byte_is_handled_at_every_position() {
         for (len, byte) in
             (1..20).chain([31, 32, 33, 70]).flat_map(|len| (0..=u8::MAX).map(move |byte| (len, byte)))
@@ -257,9 +303,6 @@ mod tests {
                 let is_short = append_short(b"<", &bytes, b">", escapes, &mut short);
                 assert_eq!(is_short, len <= 16 && !is_escaped);
                 assert_eq!(short, if is_short { copy } else { vec![1] });
-                if let Some(window) = bytes.first_chunk() {
-                    assert_eq!(len_in_window(window, escapes), len_before(&bytes, escapes).min(16));
-                }
             }
         }
     }

@@ -119,3 +119,24 @@ fn the_shortcuts_for_integers_and_strings_agree_with_the_general_reader() {
         }
     }
 }
+
+#[test]
+fn the_shortcut_for_records_agrees_with_the_general_reader() {
+    let parts = [
+        "",
+        r#""id":1"#,
+        r#""id":"x""#,
+        r#""state":"open""#,
+        r#""rights":null"#,
+        r#""lines":{}"#,
+        r#""é":0"#,
+    ];
+    for (len, number) in (0..=4).flat_map(|len| (0..parts.len().pow(len)).map(move |number| (len, number))) {
+        let fields: Vec<_> = (0..len).map(|at| parts[number / parts.len().pow(at) % parts.len()]).collect();
+        let json = format!("{{{}}}", fields.join(","));
+        for mode in [Mode::Strict, Mode::Lenient] {
+            let general = decode::<Order>(json.replace(':', " :").as_bytes(), mode);
+            assert_eq!(decode(json.as_bytes(), mode), general, "{json}");
+        }
+    }
+}

@@ -266,7 +266,7 @@ impl Function {
     fn read_and_call(&self, event: &TokenStream) -> TokenStream {
         let record = &self.arguments.record;
         let variables = record.variables();
-        let read = record.read_arguments(&quote!(members));
+        let read = record.read(&quote!(&"an object of arguments"), &quote!(members));
         let arguments = record.fields.iter().zip(&variables).map(|(field, variable)| {
             if field.passing == Passing::Owned { quote!(#variable) } else { quote!(&#variable) }
         });

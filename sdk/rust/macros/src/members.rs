@@ -183,19 +183,6 @@ impl Record {
     /// Statements that read the object from `reader` into the variables. `members` names the fields, and
     /// `expected` describes the object in errors.
     pub fn read(&self, expected: &TokenStream, members: &TokenStream) -> TokenStream {
-        self.read_with(members, |read| quote!(reader.record(#expected, members, &mut #read)))
-    }
-
-    /// Like [`read`](Record::read), for the arguments of a function, which every call reads.
-    pub fn read_arguments(&self, members: &TokenStream) -> TokenStream {
-        self.read_with(
-            members,
-            |read| quote!(reader.inlined_record(&"an object of arguments", members, #[inline(always)] #read)),
-        )
-    }
-
-    /// `call` passes the closure that reads one field to a method of the reader.
-    fn read_with(&self, members: &TokenStream, call: impl FnOnce(TokenStream) -> TokenStream) -> TokenStream {
         let (codec, variables) = (&self.codec, self.variables());
         // Each name has a slot. Those of former names come last, and a newer name wins.
         let mut names: Vec<_> = self.fields.iter().map(|field| (field, &field.label.name)).collect();
@@ -213,17 +200,7 @@ impl Record {
             });
         }
         let slots: Vec<_> = (0..names.len()).map(slot).collect();
-        let (indexes, reads) = (
-            0..names.len(),
-            names.iter().map(|(Field { ty, passing, .. }, _)| match passing {
-                Passing::Text => quote!(#codec::Reader::text),
-                _ => quote!(<#ty as #codec::Type>::read),
-            }),
-        );
-        let call = call(quote!(|reader, index| match index {
-            #(#indexes => reader.field(&mut #slots, #reads),)*
-            _ => ::core::unreachable!(),
-        }));
+        let read_slots = self.read_slots(&names, expected);
         let all = names.iter().map(|(Field { ty, .. }, name)| {
             quote!(#codec::Member { name: #name, docs: "", shape: <#ty as #codec::Type>::SHAPE })
         });
@@ -234,8 +211,41 @@ impl Record {
         quote! {
             let members: &[#codec::Member] = #members;
             #(let mut #slots = ::core::option::Option::None;)*
-            #call?;
+            #read_slots
             #(let #variables = #values;)*
+        }
+    }
+
+    /// A loop that fills the slot of each name. One round reads all fields that are in the canonical form and
+    /// order, by comparing constants. The reader finds any other field, at which the next round begins.
+    fn read_slots(&self, names: &[(&Field, &String)], expected: &TokenStream) -> TokenStream {
+        let (codec, some) = (&self.codec, quote!(::core::option::Option::Some));
+        let reads = names.iter().enumerate().map(|(index, (Field { ty, passing, .. }, name))| {
+            let (slot, key) = (slot(index), format!(",\"{name}\":"));
+            let read = match passing {
+                Passing::Text => quote!(#codec::Reader::text),
+                _ => quote!(<#ty as #codec::Type>::read),
+            };
+            let follows = (1..self.fields.len())
+                .contains(&index)
+                .then(|| quote!(|| __first < #index && reader.take_exactly(#key)));
+            quote! {
+                if __first == #index #follows {
+                    reader.field(&mut #slot, #read).map_err(|error| error.in_field(#name))?;
+                }
+            }
+        });
+        let first_key = names.first().map(|(_, name)| format!("\"{name}\":")).into_iter();
+        quote! {
+            let mut __next = match reader.begin_record(#expected)? {
+                #(true if reader.take_exactly(#first_key) => #some(0),)*
+                true => reader.next_field(members, true)?,
+                false => ::core::option::Option::None,
+            };
+            while let #some(__first) = __next {
+                #(#reads)*
+                __next = reader.next_field(members, false)?;
+            }
         }
     }
 

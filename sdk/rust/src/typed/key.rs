@@ -1,7 +1,7 @@
 //! Encodes the keys of tables so that their bytes sort like their values, as in the other languages.
 
 use statehouse_codec::sortable::{self, Everyday};
-use statehouse_codec::{Error, Mode, Reader, Shape, Type, decode, encode};
+use statehouse_codec::{Error, Mode, Reader, Shape, Type, decode, encode, words};
 
 /// The key type of a table: an integer, `bool`, `String`, `Vec<u8>`, a timestamp, date, decimal or UUID, a
 /// type with `#[derive(Key)]`, a tuple of up to six of these, or `()` for a table with a single row.
@@ -162,16 +162,15 @@ impl AsKey<Vec<u8>> for Vec<u8> {
 
 impl Key for Vec<u8> {
     fn read_key(bytes: &mut &[u8]) -> Option<Vec<u8>> {
-        let mut key = Vec::new();
+        let run = |bytes: &[u8]| ..words::len_before(bytes, words::zeros);
+        let mut key = bytes.split_off(run(bytes))?.to_vec();
         loop {
-            match *bytes.split_off_first()? {
-                0 => match bytes.split_off_first()? {
-                    1 => return Some(key),
-                    0xff => key.push(0),
-                    _ => return None,
-                },
-                byte => key.push(byte),
+            match bytes.split_off(..2)? {
+                [0, 1] => return Some(key),
+                [0, 0xff] => key.push(0),
+                _ => return None,
             }
+            key.extend_from_slice(bytes.split_off(run(bytes))?);
         }
     }
 
@@ -194,7 +193,9 @@ impl AsKey<String> for String {
 
 impl Key for String {
     fn read_key(bytes: &mut &[u8]) -> Option<String> {
-        String::from_utf8(Vec::read_key(bytes)?).ok()
+        let key = Vec::read_key(bytes).filter(|key| words::utf8(key).is_ok())?;
+        // SAFETY: the line above has checked the bytes.
+        Some(unsafe { String::from_utf8_unchecked(key) })
     }
 
     key_is_type!();

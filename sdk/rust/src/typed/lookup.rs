@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::marker::PhantomData;
 
-use statehouse_codec::{Shape, Type, base64, sortable};
+use statehouse_codec::{Shape, Type, base64, sortable, words};
 
 use super::index::FIELDS_BYTES;
 use super::layout::KEY_BYTES_MAX;
@@ -318,7 +318,7 @@ impl<K: Key, V: Type> IndexRows<'_, K, V> {
         let value = table.value(&key, &view.map().get(&key)?);
         let is_current = view.with_buffer(|fields| {
             (table.write_fields)(&value, self.number, fields);
-            **fields == entry[index.prefix.len()..entry.len() - encoded.len()]
+            words::equal(fields, &entry[index.prefix.len()..entry.len() - encoded.len()])
         });
         let is_new =
             is_current && self.visited.as_mut().is_none_or(|visited| visited.insert(encoded.to_vec()));

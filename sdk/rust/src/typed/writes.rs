@@ -3,7 +3,7 @@
 use std::borrow::Borrow;
 use std::fmt;
 
-use statehouse_codec::Type;
+use statehouse_codec::{Type, words};
 
 use super::index::{Index, entry_span};
 use super::journal::Journal;
@@ -183,9 +183,11 @@ pub(super) fn write_indexed(
     // An unreadable row may leave entries behind, which readers skip.
     let former = stored.as_ref().filter(|_| !layout.indexes.is_empty());
     let former = former.and_then(|stored| table.entries(key, stored).ok()).unwrap_or_default();
+    let is_changed =
+        |number: usize| former.get(number).zip(entries.get(number)).is_none_or(|(a, b)| !words::equal(a, b));
     for (number, (index, entry)) in layout.indexes.iter().zip(entries).enumerate() {
         if let Some(part) = index.unique_part(entry)
-            && former.get(number) != Some(entry)
+            && is_changed(number)
             && checks != Checks::None
         {
             if map.get(&index.mark()).is_none()
@@ -197,7 +199,7 @@ pub(super) fn write_indexed(
             }
         }
     }
-    for number in (0..layout.indexes.len()).filter(|number| former.get(*number) != entries.get(*number)) {
+    for number in (0..layout.indexes.len()).filter(|number| is_changed(*number)) {
         if let Some(entry) = former.get(number).filter(|entry| entry.len() <= KEY_BYTES_MAX) {
             map.delete(entry);
         }
