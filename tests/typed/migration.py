@@ -30,7 +30,7 @@ def main(machine: str, address: str, component: str) -> None:
         return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
 
     node("machine", "create", machine, "--module", NOTES)
-    node("machine", "upgrade", machine, "--module", component, "--argument", json.dumps({"rows": ROWS}))
+    node("machine", "upgrade", machine, "--no-wait", "--module", component, "--argument", json.dumps({"rows": ROWS}))
     answers = [json.loads(node("call", machine, "account", "9999"))]
     deadline = time.monotonic() + 120
     while not (report := json.loads(node("query", machine, '{"$migrations":{}}')))[0]["done"]:

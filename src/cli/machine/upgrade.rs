@@ -46,7 +46,7 @@ pub struct UpgradeCommand {
     /// Upgrade even if that loses or hides rows, values, timers or replies
     #[arg(long)]
     accept_data_loss: bool,
-    /// Do not wait until new indexes and counts are built
+    /// Do not wait until new indexes and counts are built, and rows converted
     #[arg(long)]
     no_wait: bool,
     /// How long the former state is kept for `machine rollback --state`: 24h by default, at most 30d; 0 keeps
@@ -74,6 +74,7 @@ impl UpgradeCommand {
             before.as_ref().and_then(|machine| machine.outbox.as_ref()).is_some_and(|outbox| outbox.paused);
         let is_other = before.as_ref().is_none_or(|machine| machine.module != module);
         let tables = self.compare(client, &module, self.accept_data_loss && is_other).await?;
+        let may_migrate = tables.is_some() && interface.is_some();
         let (is_unchecked, tables) = (tables.is_none() && interface.is_some(), tables.unwrap_or_default());
         if !global.json {
             self.warnings(&tables).into_iter().for_each(output::notice);
@@ -111,7 +112,7 @@ impl UpgradeCommand {
                 "index_builds": tables.index_builds,
                 "guard_limits": self.guard.map(|_| guard_limits(&tables)),
             }))?;
-            return self.finish(client, &machine, &tables).await;
+            return self.finish(client, &machine, &tables, may_migrate).await;
         }
         output::line(format_args!("{} runs {}", machine.name, machine.module))?;
         let is_empty = answer.is_empty() || (interface.is_some() && answer == "null");
@@ -123,7 +124,7 @@ impl UpgradeCommand {
             before.iter().flat_map(|before| changes(before, versions)).for_each(output::notice);
             ways_back(&machine.name, versions, &tables).into_iter().for_each(output::notice);
         }
-        self.finish(client, &machine, &tables).await
+        self.finish(client, &machine, &tables, may_migrate).await
     }
 
     async fn compare(
@@ -163,6 +164,7 @@ impl UpgradeCommand {
         client: &Client,
         machine: &MachineInfo,
         tables: &v1::CompareTablesResponse,
+        may_migrate: bool,
     ) -> anyhow::Result<()> {
         let name = &self.name;
         // No tripwire can select the harmful writes of a module whose types are unknown.
@@ -177,11 +179,28 @@ impl UpgradeCommand {
                 rollback::listed(heading, &losses).join("\n")
             );
         }
-        if tables.has_indexes && !self.no_wait {
-            let built = table::wait_for_indexes(client, name).await;
-            built.context("the upgrade is done, but its indexes are not in order")?;
+        if self.no_wait || !(tables.has_indexes || (may_migrate && lists_tables(client, name).await?)) {
+            return Ok(());
         }
-        Ok(())
+        let waited = table::wait(client, name, |_| true).await;
+        if self.guard.is_some() {
+            let history = client.machine_history(name).await;
+            let status = history.context("the upgrade is done, but its guard was not checked")?.versions;
+            let module = machine.module.to_string();
+            anyhow::ensure!(
+                status.is_none_or(|status| status.alarm.is_none() || status.module == module),
+                "the guard has undone the upgrade: see `statehouse machine history {name}`"
+            );
+        }
+        waited.context("the upgrade is done, but its tables are not in order")
+    }
+}
+
+/// False for a module without a description, and in a cluster whose version has no commands for tables.
+async fn lists_tables(client: &Client, name: &str) -> anyhow::Result<bool> {
+    match client.list_tables(name, false).await {
+        Err(Error::FailedPrecondition(_)) => Ok(false),
+        listed => listed.map(|_| true).context("the upgrade is done, but its tables were not checked"),
     }
 }
 
@@ -220,7 +239,13 @@ fn ways_back(name: &str, status: &VersionStatus, tables: &v1::CompareTablesRespo
     let mut lines = Vec::new();
     if !status.previous_module.is_empty() && !tables.indexes_differ {
         let previous = rollback::short(&status.previous_module);
-        lines.push(format!("`statehouse machine rollback {name}` returns to the code of {previous}"));
+        lines.push(match tables.guard_limits.is_empty() {
+            true => format!("`statehouse machine rollback {name}` returns to the code of {previous}"),
+            false => format!(
+                "`statehouse machine rollback {name}` is refused once there is data that the code of \
+                 {previous} does not know, such as a converted row: --dry-run checks that"
+            ),
+        });
     }
     lines.push(match &status.kept_state {
         Some(kept) if kept.index != status.last_index => format!(
@@ -243,9 +268,10 @@ fn ways_back(name: &str, status: &VersionStatus, tables: &v1::CompareTablesRespo
             rollback::crashes(guard.crashes_max)
         ),
         false => format!(
-            "until {}, the guard returns to the previous code after {}",
+            "until {}, the guard returns to the previous code after {}{}",
             output::time(LogTime(guard.until_ms)),
-            rollback::crashes(guard.crashes_max)
+            rollback::crashes(guard.crashes_max),
+            if tables.guard_limits.is_empty() { "" } else { ", but only if that code can read the data" }
         ),
     }));
     lines.extend(status.alarm.as_ref().map(|alarm| format!("warning: {}", rollback::alarm_text(alarm))));

@@ -69,10 +69,15 @@ impl PutRow {
     async fn change_fields(&self, remote: &RemoteTable, key: String) -> anyhow::Result<WriteResponse> {
         let columns = RowColumns::of(&remote.table);
         let changes = self.changes(&columns).map_err(Usage)?;
+        let is_whole = changes.len() == columns.all.len() - columns.key_parts;
         for _ in 0..ATTEMPTS_MAX {
             let row = remote.look_up(&[], std::slice::from_ref(&key)).await?.remove(0);
-            ensure!(row.error.is_empty(), "{}. Give its whole value as JSON", unreadable(&row));
-            let present = match row.key.is_empty() {
+            ensure!(
+                is_whole || row.error.is_empty(),
+                "{}. Give every field, or its whole value as JSON",
+                unreadable(&row)
+            );
+            let present = match row.key.is_empty() || !row.error.is_empty() {
                 true => Vec::new(),
                 false => {
                     // Fields that an upgrade has added meanwhile must not be dropped.

@@ -92,7 +92,8 @@ impl TablePass {
         let (finding, next) = match self.is_migration {
             true => (
                 format!("the conversion of the table {table} failed for {failed} rows"),
-                "or mend the conversion. The next upgrade checks all rows again".to_owned(),
+                "or upgrade to a module that converts them. Above 100 rows, only that clears this report"
+                    .to_owned(),
             ),
             false => (
                 format!(
@@ -104,11 +105,6 @@ impl TablePass {
         let text = format!("{finding}{rows}\nMend them with `statehouse table put` or `delete`, {next}");
         (*failed > 0 || *duplicates > 0).then(|| output::printable_lines(&text))
     }
-}
-
-/// Waits until all indexes and counts of a machine are built.
-pub async fn wait_for_indexes(client: &Client, machine: &str) -> anyhow::Result<()> {
-    wait(client, machine, |pass| !pass.is_migration).await
 }
 
 /// Waits for the end of some passes. Fails if one stands still, or has found failed or duplicate rows.

@@ -19,7 +19,7 @@ use std::path::Path;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-pub(crate) use self::list::wait_for_indexes;
+pub(crate) use self::list::wait;
 use super::Global;
 
 /// The last line of an export that broke off. It is neither JSON nor a row of CSV.

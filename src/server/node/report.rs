@@ -18,6 +18,7 @@ use super::base::Base;
 use super::health::Health;
 use super::local_catalog::LocalCatalog;
 use super::metrics::{MachineFigures, MachineUsage};
+use super::module_cache::ModuleCache;
 use super::peers::Peers;
 use super::replica::context::NodeContext;
 use super::replica::raft_loop::RaftRequest;
@@ -25,10 +26,11 @@ use super::replica::registry::Registry;
 use super::replica::sizes::Sizes;
 use super::router::Router;
 use super::rpc::{RpcMethod, RpcResult};
+use super::tables::unconverted_rows;
 use crate::catalog::Catalog;
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index, NodeId};
-use crate::machine::versions::{Safeguards, unconverted_rows};
+use crate::machine::versions::Safeguards;
 use crate::messages::{Behind, DiskUse, HealthCheck, NodeOverview, NodeReport, ReplicaLog, ReplicaReport};
 use crate::raft::{GroupStatus, Role, Survey};
 use crate::storage::directory::Directory;
@@ -54,6 +56,7 @@ pub(in crate::node) struct Reports {
     peers: Arc<Peers>,
     router: Arc<Router>,
     health: Arc<Health>,
+    module_cache: Arc<ModuleCache>,
     sizes: Mutex<Sizes>,
 }
 
@@ -68,6 +71,7 @@ impl Reports {
             peers: base.peers.clone(),
             router: router.clone(),
             health: health.clone(),
+            module_cache: base.module_cache.clone(),
             sizes: Mutex::default(),
         }
     }
@@ -254,7 +258,8 @@ impl Reports {
             let kept = safeguards.kept_at(open.replica.time_ms(&state, &context.clock));
             let (kept_bytes, has_guard_alarm) =
                 (kept.map_or(0, |kept| kept.bytes), safeguards.alarm.is_some());
-            let unconverted_rows = unconverted_rows(&*state.view).unwrap_or_default();
+            let unconverted_rows =
+                unconverted_rows(&*state.view, state.applied.module, &self.module_cache).unwrap_or_default();
             (
                 name.clone(),
                 MachineUsage { kept_bytes, has_guard_alarm, unconverted_rows, ..usage },

@@ -17,11 +17,19 @@ fn an_import_writes_nothing_unless_the_whole_file_fits_the_table() {
         (new.replace("c5", "c1"), "line 4: the table's row \"1\" already has this code"),
         (new.replace("c5", &"c".repeat(70_000)), "the limit is 65536"),
         (new.replace("Lot 5", &"x".repeat(2 << 20)), "limits.command_bytes_max"),
+        (
+            new.replacen("true,", "true,13/02/2026", 1).replace("true,,,", "true,02/13/2026,,"),
+            "another order",
+        ),
     ] {
         piped(&node, "import lots", &file).failed(2, &["nothing was imported", fault]);
     }
     piped(&node, "import lots --ignore code", &lots(1..6)).failed(2, &["would lose its `code`", "--replace"]);
     piped(&node, "import lots --ignore key --first-id 2", &new).failed(2, &["a different row"]);
+    piped(&node, "import lots --ignore code", table(&node, "export lots").ok())
+        .failed(2, &["lose its `code`"]);
+    piped(&node, "import notes", r#"{"key":[1,"2"],"value":"x"}"#).ok();
+    assert_has(table(&node, "export notes").ok(), &[r#"["1",2]"#]);
     piped(&node, "import lots --dry-run", &new).ok();
     assert_eq!(table(&node, "export lots --format csv").text(), lots(1..3));
 
@@ -64,6 +72,9 @@ fn an_unreadable_row_is_named_and_can_be_mended() {
     assert_eq!(json_lines(skipped.ok())[1]["value"]["open"], true, "the guest converts the third row");
 
     table(&node, "reindex lots").failed(1, &["1 failed", "table reindex shop lots"]);
+    table(&node, "put lots 2 title=t").failed(1, &["every field"]);
+    let fields = "title=t seller=s code= price=1 ends=2027-01-01T00:00:00Z open=true listed= token= tags=";
+    table(&node, &format!("put lots 2 {fields}")).ok();
     let mended = lots(1..4).replace("c2", "new");
     piped(&node, "import lots", &mended).ok();
     assert_eq!(keys(&node, "--index code"), "1 3 2", "the damaged row's entry is skipped");

@@ -97,7 +97,10 @@ fn a_guard_or_rollback_returns_only_to_code_that_reads_the_rows() {
     upgrade(&node, &variant(&node, "narrow", "'u32'", "'u8'"), "").ok();
     for (number, returns) in [(255, true), (256, false)] {
         let upgraded = upgrade(&node, &wide, "--guard 1h --guard-crashes 1");
-        assert_has(&upgraded.stderr, &["does not return once there is such data: table `notes`"]);
+        assert_has(
+            &upgraded.stderr,
+            &["does not return once there is such data: table `notes`", "is refused once"],
+        );
         run(&node, &format!("call m note a {number} text")).ok();
         assert_eq!(fire_guard(&node), returns);
     }
@@ -136,13 +139,16 @@ fn indexes_are_built_and_dropped_only_by_upgrades() {
     );
     assert_has(run(&node, "doctor").text(), &["has not finished building"]);
     run(&node, "outbox resume m").ok();
-    upgrade(&node, &indexed, "").ok();
+    let repeated = upgrade(&node, &indexed, "");
+    repeated.ok();
+    assert_has(&repeated.stderr, &["the guard raises an alarm"]);
+    assert!(!repeated.stderr.contains("rollback m`"));
     assert_has(run(&node, "call m count").ok(), &["600"]);
     WAIT.until("the timer has run again", || run(&node, "call m get 600").ok().contains("false"));
     assert_eq!(run(&node, "machine history m --json").json()["versions"]["guard"]["crashes"], 0);
     assert!(!fire_guard(&node));
     run(&node, "machine rollback m --accept-data-loss")
-        .failed(1, &["other indexes", "machine upgrade", "--state"]);
+        .failed(1, &["other indexes", "machine upgrade", "--module", "--state"]);
     upgrade(&node, &component("notes"), "--force --accept-data-loss").failed(1, &["would not maintain"]);
 
     let export = || run(&node, "machine export m").ok().to_owned();
@@ -190,4 +196,28 @@ fn a_node_without_a_replica_checks_all_pages_of_the_data() {
     }
     upgrade(&node, &variant(&first, "narrow", "'u32'", "'u8'"), "").failed(1, &["table `notes`"]);
     upgrade(&node, &variant(&first, "enough", "'u32'", "'u16'"), "").ok();
+}
+
+#[test]
+fn a_failed_conversion_fails_the_upgrade_until_its_row_is_mended() {
+    use base64::Engine;
+    let node = start();
+    let first = "{'version':1,'type':'string'}";
+    let second = variant(&node, "second", first, &[first, &first.replace('1', "2")].join(","));
+    upgrade(&node, &second, "").ok();
+    run(&node, "call m note a 1 text").ok();
+    let progress = serde_json::json!({ "timer": null, "tables": [{
+        "table": "notes", "version": 2, "done": true, "converted": 0, "failed": 1,
+        "failures": [{ "key": "[\"a\",1]", "reason": "too short" }], "cursor": null,
+    }] });
+    let [key, row] = ["\0migrations".to_owned(), progress.to_string()]
+        .map(|text| base64::engine::general_purpose::STANDARD.encode(text));
+    run(&node, &format!("call m raw-put {key} {row}")).ok();
+    let failed = upgrade(&node, &second, "");
+    assert_eq!(failed.code, 1);
+    assert_has(&failed.stderr, &["the upgrade is done", "too short"]);
+    upgrade(&node, &second, "--no-wait").ok();
+    run(&node, "table delete m notes a,1").ok();
+    upgrade(&node, &second, "").ok();
+    assert!(!run(&node, "doctor").text().contains("could not convert"));
 }

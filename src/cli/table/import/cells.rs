@@ -1,5 +1,7 @@
 //! Turns a cell of CSV into the JSON of its column's type.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
 
 use super::dates::{self, DateOrder};
@@ -33,12 +35,15 @@ pub struct Notation {
 pub struct CellReader<'a> {
     notation: &'a Notation,
     numbers: NumberReader,
+    /// The order of day and month that each column has shown so far.
+    date_orders: BTreeMap<String, DateOrder>,
 }
 
 impl<'a> CellReader<'a> {
     pub fn new(notation: &'a Notation, delimiter: u8) -> CellReader<'a> {
         CellReader {
             notation,
+            date_orders: BTreeMap::new(),
             numbers: NumberReader::new(notation.decimal, notation.allow_exponents, delimiter),
         }
     }
@@ -61,6 +66,15 @@ impl<'a> CellReader<'a> {
         let text = formulas::unescape(cell);
         let is_among = |words: &[&str]| words.iter().any(|word| word.eq_ignore_ascii_case(&text));
         let Notation { date_order, utc_offset, .. } = self.notation;
+        if date_order.is_none()
+            && matches!(ty, RowType::Scalar(Type::Date | Type::Timestamp))
+            && let Some(order) = dates::evident_order(&text)
+            && *self.date_orders.entry(column.name.clone()).or_insert(order) != order
+        {
+            return Err(format!(
+                "`{text:.60}` has day and month in another order than an earlier row: write all dates alike"
+            ));
+        }
         let rewritten = match ty {
             RowType::Scalar(scalar) if column.is_number() => self.numbers.read(scalar, &text),
             RowType::Scalar(Type::Bool) if is_among(&TRUE_WORDS) => Ok(Some("true".into())),

@@ -79,6 +79,8 @@ impl Faults {
 struct PendingRow {
     row: CheckedRow,
     key: Vec<u8>,
+    /// The columns that it lacks, and in which it must not change the table's row.
+    kept: Vec<usize>,
     /// For each index in which its values must be unique: their JSON, and the beginning of the entry.
     unique: Vec<Option<(String, Vec<u8>)>>,
 }
@@ -87,8 +89,8 @@ struct FileCheck<'a> {
     command: &'a ImportTable,
     remote: &'a RemoteTable,
     columns: &'a RowColumns<'a>,
-    /// The columns that the file lacks, and in which it must change no row.
-    kept: Vec<usize>,
+    /// Whether the table has rows that the user may not read.
+    is_hidden: bool,
     /// Whether the table has rows to compare with, and which of its indexes can be read.
     has_rows: bool,
     ready: Vec<Vec<String>>,
@@ -105,13 +107,15 @@ pub(super) async fn check(
     let columns = RowColumns::of(&remote.table);
     let mut source =
         command.shape.open(input, &columns).map_err(|why| Usage(output::printable_lines(&why)))?;
-    let kept = if command.replace { Vec::new() } else { source.missing_columns() };
-    let mut check = FileCheck::begin(command, remote, &columns, kept).await?;
+    let mut check = FileCheck::begin(command, remote, &columns).await?;
     let (mut meter, mut block, mut bytes) = (ProgressMeter::start(), Vec::new(), 0);
     while !check.faults.is_full() {
         let next = source.next_row().map_err(|why| check.faults.add(u64::MAX, why));
         let Ok(Some((line, parsed))) = next else { break };
-        match parsed.and_then(|pair| check.prepare(line, pair).map_err(|why| format!("line {line}: {why}"))) {
+        let kept = if command.replace { Vec::new() } else { source.missing_columns() };
+        match parsed
+            .and_then(|pair| check.prepare(line, pair, kept).map_err(|why| format!("line {line}: {why}")))
+        {
             Ok(pending) => {
                 bytes += pending.row.bytes();
                 block.push(pending);
@@ -136,7 +140,6 @@ impl<'a> FileCheck<'a> {
         command: &'a ImportTable,
         remote: &'a RemoteTable,
         columns: &'a RowColumns<'a>,
-        kept: Vec<usize>,
     ) -> anyhow::Result<FileCheck<'a>> {
         let (machine, table) = (&remote.name.machine, &remote.table.name);
         let tables = remote.client.list_tables(machine, false).await?;
@@ -147,7 +150,7 @@ impl<'a> FileCheck<'a> {
             "a unique index of {table} is being built: wait with `statehouse table list {machine} --wait`"
         );
         // Without the right `query`, only the writes find conflicts with the table's rows.
-        let is_hidden = status.rows > 0 && kept.is_empty() && {
+        let is_hidden = status.rows > 0 && {
             let first = remote.client.read_rows(ReadRequest { limit: 1, ..remote.name.read_request() }).await;
             matches!(first, Err(Error::Denied(_)))
         };
@@ -159,9 +162,14 @@ impl<'a> FileCheck<'a> {
             command,
             remote,
             columns,
-            kept,
-            has_rows: status.rows > 0 && !is_hidden,
-            ready: status.indexes.into_iter().filter(|index| index.ready).map(|index| index.fields).collect(),
+            is_hidden,
+            has_rows: status.rows > 0,
+            ready: status
+                .indexes
+                .into_iter()
+                .filter(|index| index.ready && !is_hidden)
+                .map(|index| index.fields)
+                .collect(),
             repeats: RepeatFinder::new()?,
             faults: Faults::default(),
             file: CheckedFile { rows: 0, spool: MessageSpool::new()?, last: None, batch_bytes_max },
@@ -169,7 +177,7 @@ impl<'a> FileCheck<'a> {
     }
 
     /// Numbers a row if necessary, and checks its sizes.
-    fn prepare(&self, line: u64, mut pair: KeyValue) -> Result<PendingRow, String> {
+    fn prepare(&self, line: u64, mut pair: KeyValue, kept: Vec<usize>) -> Result<PendingRow, String> {
         let table = &self.remote.table;
         if let Some(first) = self.command.shape.first_id {
             let id = u128::from(first) + u128::from(self.file.rows);
@@ -198,15 +206,15 @@ impl<'a> FileCheck<'a> {
             check_size(&entry, &index.fields.join(", "))?;
             unique.push(unique_values(index, &row.pair.value).map(|values| (values, entry)));
         }
-        Ok(PendingRow { row, key: [table.row_prefix(), encoded].concat(), unique })
+        Ok(PendingRow { row, key: [table.row_prefix(), encoded].concat(), kept, unique })
     }
 
     async fn add_block(&mut self, block: Vec<PendingRow>) -> anyhow::Result<()> {
         let table = &self.remote.table;
-        if self.command.shape.first_id.is_some() || !self.kept.is_empty() {
+        let is_partial = block.iter().any(|pending| !pending.kept.is_empty());
+        if is_partial || (self.command.shape.first_id.is_some() && !self.is_hidden) {
             let keys = block.iter().map(|pending| pending.row.pair.key.clone()).enumerate().collect();
-            for (at, loss) in self.compare(&[], keys, |at, live| self.loss(&block[at].row.pair, live)).await?
-            {
+            for (at, loss) in self.compare(&[], keys, |at, live| self.loss(&block[at], live)).await? {
                 self.faults.add(block[at].row.line, format!("line {}: {loss}", block[at].row.line));
             }
         }
@@ -223,7 +231,7 @@ impl<'a> FileCheck<'a> {
                 holders[at].push((index, key));
             }
         }
-        for (PendingRow { row, key, unique }, holders) in block.into_iter().zip(holders) {
+        for (PendingRow { row, key, unique, .. }, holders) in block.into_iter().zip(holders) {
             self.repeats.add(row.line, &key, "key")?;
             for (index, values) in table.indexes.iter().zip(unique) {
                 values.map_or(Ok(()), |(_, entry)| {
@@ -267,8 +275,8 @@ impl<'a> FileCheck<'a> {
     }
 
     /// Describes data of a live row that the user has not asked to replace.
-    fn loss(&self, new: &KeyValue, live: &Row) -> Option<String> {
-        let key = &live.key;
+    fn loss(&self, pending: &PendingRow, live: &Row) -> Option<String> {
+        let (key, new) = (&live.key, &pending.row.pair);
         if self.command.shape.first_id.is_some() {
             let parse = |json: &str| serde_json::from_str::<serde_json::Value>(json).ok();
             // Some libraries sort the entries of maps.
@@ -281,8 +289,8 @@ impl<'a> FileCheck<'a> {
         }
         let (before, after) =
             (self.columns.split(key, &live.value).ok()?, self.columns.split(key, &new.value).ok()?);
-        let name = &self.columns.all[*self.kept.iter().find(|at| before[**at] != after[**at])?].name;
-        Some(format!("the row {key:.100} would lose its `{name}`: add that column, or --replace"))
+        let name = &self.columns.all[*pending.kept.iter().find(|at| before[**at] != after[**at])?].name;
+        Some(format!("the row {key:.100} would lose its `{name}`: add it to the file, or give --replace"))
     }
 }
 

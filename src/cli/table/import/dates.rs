@@ -34,6 +34,17 @@ pub fn timestamp(
     Ok(offset(zone).ok().map(|offset| format!("{day}T{time}{offset}")))
 }
 
+/// The order of day and month, if a date or time allows only one.
+pub fn evident_order(text: &str) -> Option<DateOrder> {
+    let (day, _) = split(text);
+    let mut parts = day.split(['-', '/', '.']).map(number);
+    match (parts.next()??, parts.next()??, parts.next()??) {
+        (13..=31, 1..=12, 1000..) => Some(DateOrder::Dmy),
+        (1..=12, 13..=31, 1000..) => Some(DateOrder::Mdy),
+        _ => None,
+    }
+}
+
 /// Parses an offset from UTC.
 pub fn offset(text: &str) -> Result<String, String> {
     if ["Z", "UTC", "GMT", "0"].iter().any(|word| word.eq_ignore_ascii_case(text)) {

@@ -1,10 +1,12 @@
 //! Reads rows from JSON: objects on lines of their own, spread over lines, or in an array.
 
+use serde_json::Value;
+
 use super::text::DecodedText;
 use super::{FileShape, NO_KEY_REMEDY, ParsedRow, ROW_BYTES_MAX, RowSource, incomplete, too_long};
 use crate::cli::table::INCOMPLETE;
 use crate::cli::table::columns::{RowColumns, is_same_name, member};
-use crate::interface::{json_members, json_string};
+use crate::interface::{json_elements, json_members, json_string};
 use crate::messages::tables::KeyValue;
 use crate::tables::{RowField, RowType};
 
@@ -13,6 +15,8 @@ pub(super) struct JsonRows<'a> {
     columns: &'a RowColumns<'a>,
     shape: &'a FileShape,
     is_in_array: bool,
+    /// For each column, whether the last row lacks it.
+    is_missing: Vec<bool>,
 }
 
 impl RowSource for JsonRows<'_> {
@@ -35,11 +39,15 @@ impl RowSource for JsonRows<'_> {
             }
         }
     }
+
+    fn missing_columns(&self) -> Vec<usize> {
+        (0..self.is_missing.len()).filter(|at| self.is_missing[*at]).collect()
+    }
 }
 
 impl<'a> JsonRows<'a> {
     pub fn new(text: DecodedText, columns: &'a RowColumns<'a>, shape: &'a FileShape) -> JsonRows<'a> {
-        JsonRows { text, columns, shape, is_in_array: false }
+        JsonRows { text, columns, shape, is_in_array: false, is_missing: Vec::new() }
     }
 
     fn unexpected(&mut self, line: u64, first: u8) -> String {
@@ -74,7 +82,7 @@ impl<'a> JsonRows<'a> {
         String::from_utf8(object).map_err(|why| why.to_string())
     }
 
-    fn row(&self, object: &str) -> Result<KeyValue, String> {
+    fn row(&mut self, object: &str) -> Result<KeyValue, String> {
         let (table, shape) = (self.columns.table, self.shape);
         let mut members = json_members(object)?;
         let mut key = String::new();
@@ -110,6 +118,12 @@ impl<'a> JsonRows<'a> {
             });
             key = self.columns.join_key(&parts.collect::<Result<Vec<_>, String>>()?);
         }
+        self.is_missing = vec![false; self.columns.key_parts];
+        // An export has whole values, and leaves out the fields that are none.
+        let is_whole = wrapped.is_some_and(|json| json.starts_with('{')) && shape.ignore.is_empty();
+        if !is_whole {
+            note_missing(table.value(), Some(value.as_str()), &mut self.is_missing);
+        }
         Ok(KeyValue { key, value: table.value().canonical(&value)? })
     }
 
@@ -126,6 +140,34 @@ impl<'a> JsonRows<'a> {
     }
 }
 
+/// Reads a key, also from the export of a table with another type of key: 7 and "7" stand for each other.
 fn key_json(ty: &RowType, json: &str) -> Result<String, String> {
-    ty.canonical(json).map_err(|why| format!("the key: {why}"))
+    ty.canonical(json).or_else(|why| converted_key(ty, json).ok_or_else(|| format!("the key: {why}")))
+}
+
+fn converted_key(ty: &RowType, json: &str) -> Option<String> {
+    if let RowType::Tuple(types) = ty {
+        let parts = json_elements(json).ok().filter(|parts| parts.len() == types.len())?;
+        let parts = types.iter().zip(parts).map(|(ty, part)| key_json(ty, part).ok());
+        return Some(format!("[{}]", parts.collect::<Option<Vec<_>>>()?.join(",")));
+    }
+    match serde_json::from_str::<Value>(json).ok()? {
+        Value::String(text) => ty.canonical_word(&text).ok(),
+        Value::Number(_) | Value::Bool(_) => ty.canonical_word(json).ok(),
+        _ => None,
+    }
+}
+
+/// Notes for each column of a value whether its JSON lacks it.
+fn note_missing(ty: &RowType, json: Option<&str>, is_missing: &mut Vec<bool>) {
+    match ty {
+        RowType::Record(fields) if !fields.is_empty() => {
+            let members = json.and_then(|json| json_members(json).ok()).unwrap_or_default();
+            for field in fields {
+                let former = || field.formerly.iter().find_map(|name| member(&members, name));
+                note_missing(&field.ty, member(&members, &field.name).or_else(former), is_missing);
+            }
+        }
+        _ => is_missing.push(json.is_none()),
+    }
 }

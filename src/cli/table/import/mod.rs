@@ -65,7 +65,7 @@ pub struct ImportTable {
     file: Option<PathBuf>,
     #[command(flatten)]
     shape: FileShape,
-    /// Replace rows even if that resets fields for which the CSV has no column
+    /// Replace rows even if that resets fields that the file lacks
     #[arg(long)]
     replace: bool,
     /// Only check the file
@@ -102,10 +102,8 @@ trait RowSource {
     /// Fails if the rest of the file cannot be read.
     fn next_row(&mut self) -> Result<Option<ParsedRow>, String>;
 
-    /// The positions of the value's columns that the file lacks in all rows.
-    fn missing_columns(&self) -> Vec<usize> {
-        Vec::new()
-    }
+    /// The positions of the value's columns that the last row lacks.
+    fn missing_columns(&self) -> Vec<usize>;
 }
 
 impl ImportTable {

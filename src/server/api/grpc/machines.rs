@@ -212,11 +212,12 @@ impl Machines for MachinesService {
         let module = self.0.module_digest(&module).await.map_err(refused)?;
         let switch = if rollback { Switch::Rollback } else { Switch::Upgrade };
         let compared = node.compare_tables(&name, module, switch, check_data).await.map_err(refused)?;
+        let undone = compared.last_change.as_ref().unwrap_or(&compared.change);
         Ok(Response::new(v1::CompareTablesResponse {
             data_losses: compared.losses,
             index_builds: compared.index_builds,
-            guard_limits: compared.change.guard_limits(),
-            indexes_differ: compared.change.indexes_differ(),
+            guard_limits: undone.guard_limits(),
+            indexes_differ: undone.indexes_differ(),
             has_indexes: compared.change.next.has_indexes(),
             first_description: compared.change.is_first_description(),
         }))

@@ -9,10 +9,11 @@ use std::collections::BTreeMap;
 use super::{Health, listed};
 use crate::error::Error;
 use crate::id::Digest;
-use crate::machine::versions::{GuardAlarm, History, Safeguards, progress_row, unconverted_rows};
+use crate::machine::versions::{GuardAlarm, History, Safeguards, progress_row};
 use crate::messages::HealthCheck;
 use crate::node::replica::machine::OpenMachine;
 use crate::node::replica::query_crashes::QueryFailure;
+use crate::node::tables::unconverted_rows;
 
 /// An older crash of a query is not reported.
 const QUERY_CRASH_AGE_MS_MAX: u64 = 60 * 60 * 1_000;
@@ -83,7 +84,8 @@ impl Health {
         let returned_to =
             state.applied.module.filter(is_former).filter(|_| has_kept_state || alarm.is_some());
         let unreadable = returned_to.and_then(|module| machine.unreadable(open.rows_too_new_for(module)));
-        Some([alarm, indexes, unreadable, unconverted(name, unconverted_rows(&*state.view).ok()?)])
+        let rows = unconverted_rows(&*state.view, state.applied.module, &self.module_cache).ok()?;
+        Some([alarm, indexes, unreadable, unconverted(name, rows)])
     }
 }
 

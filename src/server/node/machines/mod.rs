@@ -77,6 +77,7 @@ impl Machines {
             self.catalog.check_version(settings.needed_version(), "these settings").await?;
             check_world(settings, self.modules.find_module(module).await?.world)?;
         }
+        self.modules.check_index_version(module).await?;
         self.wait_for_seeds(name).await;
         let limit = self.config.memory_bytes_max;
         // Nodes of the first release know only its own names for the rules of a machine.

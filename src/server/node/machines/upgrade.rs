@@ -82,6 +82,7 @@ impl Machines {
                 info.world.name()
             )));
         }
+        self.modules.check_index_version(module).await?;
         // The machine keeps serving meanwhile. A replica that compiled at the upgrade's index would not.
         self.modules.wait_replicas_compiled(module, &found.record, Quorum::Reachable).await?;
         Ok((found, self.operation(module, argument, options)))

@@ -5,8 +5,9 @@
 //! # Layout
 //! - `state`: one state of a machine; `snapshots`: the states that exports keep
 //! - `pages`: finds rows; `values`: turns them into JSON; `status`: counts and progress
-//! - `writes`: the commands for the library
+//! - `writes`: the commands for the library; `mended`: failed rows that were mended
 
+mod mended;
 mod pages;
 mod snapshots;
 mod state;
@@ -19,6 +20,7 @@ use std::time::Duration;
 
 use tokio::sync::Semaphore;
 
+pub(super) use self::mended::unconverted_rows;
 use self::snapshots::TableSnapshots;
 use self::state::TableState;
 pub(crate) use self::writes::TableWrite;

@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 
 use serde_json::Value;
 
+use super::mended::is_mended;
 use super::state::TableState;
 use crate::error::{Error, Fault};
 use crate::machine::outbox;
@@ -32,6 +33,16 @@ pub fn list(state: &TableState, request: &ListRequest) -> Result<ListResponse, E
             let ready = state.get(&table.ready_key(index))?.is_some();
             indexes.push(IndexStatus { fields: index.fields.clone(), unique: index.is_unique, ready });
         }
+        let mut migration =
+            progress(&migrations, table, "converted", &obstacle).filter(|_| table.version() > 1);
+        if let Some(migration) = &mut migration {
+            for failure in std::mem::take(&mut migration.failures) {
+                match is_mended(&*state.view, table, &failure.key)? {
+                    true => migration.failed = migration.failed.saturating_sub(1),
+                    false => migration.failures.push(failure),
+                }
+            }
+        }
         tables.push(TableStatus {
             name: table.name.clone(),
             version: table.version(),
@@ -40,7 +51,7 @@ pub fn list(state: &TableState, request: &ListRequest) -> Result<ListResponse, E
             indexes,
             indexing: progress(&passes, table, "visited", &obstacle)
                 .filter(|_| table.is_counted || !table.indexes.is_empty()),
-            migration: progress(&migrations, table, "converted", &obstacle).filter(|_| table.version() > 1),
+            migration,
         });
     }
     Ok(ListResponse { tables })
@@ -65,6 +76,10 @@ fn count(state: &TableState, table: &TableDescription, may_scan: bool) -> Result
 /// A table's part of either row of progress. `counter` names its number of rows.
 fn progress(row: &Value, table: &TableDescription, counter: &str, obstacle: &str) -> Option<Progress> {
     let record = row["tables"].as_array()?.iter().find(|record| record["table"] == table.stored_name())?;
+    // After a rollback of the code, the migration to a later version never ends.
+    if record["version"].as_u64().is_some_and(|version| version > table.version()) {
+        return None;
+    }
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let number = |name: &str| text(&record[name]).parse::<u64>().unwrap_or_default();
     let failure = |row: &Value| RowFailure { key: text(&row["key"]), reason: text(&row["reason"]) };

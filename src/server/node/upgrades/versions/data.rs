@@ -35,6 +35,8 @@ pub(in crate::node) struct DataCheck {
 /// The effects that a change of module would have on a machine's tables.
 pub(crate) struct TableComparison {
     pub change: SchemaChange,
+    /// For the module that already runs: the change to it from the previous one, which a rollback undoes.
+    pub last_change: Option<SchemaChange>,
     pub losses: Vec<String>,
     pub index_builds: Vec<String>,
 }
@@ -50,7 +52,8 @@ impl DataCheck {
         let remedy = match self.change.switch {
             Switch::Upgrade => "`--accept-data-loss` upgrades nevertheless",
             Switch::Rollback => {
-                "Upgrade to a corrected module, or add `--state`. `--accept-data-loss` rolls back anyway"
+                "Upgrade to a corrected module, or add `--state` if one is kept. \
+                 `--accept-data-loss` rolls back anyway"
             }
             Switch::Guard => "Upgrade to a corrected module, or roll back with `--state`",
         };
@@ -65,10 +68,13 @@ impl DataCheck {
     }
 
     fn check_indexes(&self) -> Result<(), Error> {
-        let state = if self.change.switch == Switch::Upgrade { "" } else { ", or roll back with `--state`" };
+        let remedy = match self.change.switch {
+            Switch::Upgrade => String::new(),
+            _ => format!(" (`--module {}`). `--state` works only while a state is kept", self.query.next),
+        };
         self.change
             .index_obstacle()
-            .map_or(Ok(()), |obstacle| Err(self.refusal(&format!("{obstacle}{state}"))))
+            .map_or(Ok(()), |obstacle| Err(self.refusal(&format!("{obstacle}{remedy}"))))
     }
 }
 
@@ -125,11 +131,14 @@ impl Versions {
         self.modules.find_module(module).await?;
         let found = self.router.find_ready(name).await?;
         let mut check = self.data_check(&found, Some(found.module), module, switch).await?;
-        let (mut losses, mut index_builds) = (Vec::new(), Vec::new());
+        let (mut losses, mut index_builds, mut last_change) = (Vec::new(), Vec::new(), None);
         if check.change.is_described() {
             let present = self.present_module(&found).await?;
             check = self.data_check(&found, Some(present), module, switch).await?;
             check.check_indexes()?;
+            if present == module {
+                last_change = self.last_change(&found, module).await?;
+            }
             if searches_data {
                 let other = Some(present).filter(|present| *present != module);
                 losses = self.losses(&self.data_check(&found, other, module, switch).await?).await?;
@@ -138,7 +147,21 @@ impl Versions {
         if check.change.next.has_indexes() {
             index_builds = self.read_data(&check, None).await?.unwrap_or_default().index_builds;
         }
-        Ok(TableComparison { change: check.change, losses, index_builds })
+        Ok(TableComparison { change: check.change, last_change, losses, index_builds })
+    }
+
+    /// `None` without a previous module, or if the cluster no longer has it.
+    async fn last_change(&self, machine: &Machine, module: Digest) -> Result<Option<SchemaChange>, Error> {
+        if self.catalog.load().version() < ClusterVersion::ROLLBACKS {
+            return Ok(None);
+        }
+        let status = self.read(machine, VersionsQuery::default()).await?.status;
+        match status.previous_module.parse::<Digest>().ok() {
+            Some(previous) if self.modules.module(previous).is_ok() => {
+                Ok(Some(schemas::compare(&self.modules, Some(previous), module, Switch::Upgrade).await?))
+            }
+            _ => Ok(None),
+        }
     }
 
     /// The module after all changes that were acknowledged.

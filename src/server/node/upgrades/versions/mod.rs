@@ -281,8 +281,9 @@ impl Versions {
             (true, None) => {
                 return Err(Error::FailedPrecondition(format!(
                     "the machine {name:?} has no kept state: one exists from an upgrade until its time \
-                     `--keep` is over, it is confirmed, or it is rolled back with `--state`. Roll back only \
-                     the code, or restore a backup"
+                     `--keep` is over, it is confirmed, or it is rolled back with `--state`. Restore a \
+                     backup, or change only the code: `statehouse machine history {name}` lists the modules \
+                     for `statehouse machine upgrade`"
                 )));
             }
             (false, _) if status.previous_module.is_empty() => {
