@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Protocol
 
 from .codec import STRING, IntegerCodec, VariantCodec
+from .everyday import BY_CLASS_NAME
 from .hints import codec_of
 from .outbox import Call, Messages, Outcome, RemoteCall
 from .values import Event, Variant
@@ -185,7 +186,7 @@ class Context:
         """Posts a value as JSON to a destination, at least once, and returns the webhook's id.
 
         A dataclass or a case of a `Variant` has the encoding of interfaces. Any other value, such as a
-        `dict`, has that of `json.dumps`. Raises `OutboxError`.
+        `dict`, has that of `json.dumps`, with everyday types as in interfaces. Raises `OutboxError`.
         """
         return self.post_raw(destination, _json(value), reply)
 
@@ -213,9 +214,18 @@ def _schedule(call: Call, at_ms: int, interval_ms: int) -> int:
 
 def _json(value: object) -> str:
     if not dataclasses.is_dataclass(value):
-        return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+        return json.dumps(
+            value, ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_everyday
+        )
     declared = next((cls for cls in type(value).__mro__ if Variant in cls.__bases__), type(value))
     return codec_of(declared, "the value of a webhook").write(value)
+
+
+def _everyday(value: object) -> str:
+    for cls in type(value).__mro__:
+        if cls.__module__ in ("datetime", "decimal", "uuid") and cls.__name__ in BY_CLASS_NAME:
+            return BY_CLASS_NAME[cls.__name__](cls).write(value)[1:-1]
+    raise TypeError(f"post: JSON cannot hold {value!r:.60}: convert it, or post a dataclass")
 
 
 def _key(text: object) -> bytes:

@@ -2,13 +2,38 @@
 
 import bisect
 import operator
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
+from typing import Generic, TypeVar
 
 from .context import imports
 
 # A loop that ends early reads little, and a long one makes few calls.
 _FIRST_SCAN_ROWS = 16
 _SCAN_ROWS_MAX = 1024
+
+T = TypeVar("T")
+
+
+class Selection(Generic[T]):
+    """An iterator that is true while any row matches, visited or not. Testing it does not advance it."""
+
+    __slots__ = ("_has_rows", "_steps")
+
+    def __init__(self, steps: Generator[T, None, None], has_rows: Callable[[], bool]) -> None:
+        self._steps = steps
+        self._has_rows = has_rows
+
+    def __iter__(self) -> Iterator[T]:
+        return self._steps
+
+    def __next__(self) -> T:
+        return next(self._steps)
+
+    def __bool__(self) -> bool:
+        return self._has_rows()
+
+    def close(self) -> None:
+        self._steps.close()
 
 
 class _Page:

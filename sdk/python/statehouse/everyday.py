@@ -1,7 +1,7 @@
 """The codecs of timestamps, dates, decimals and UUIDs.
 
-Only a machine with such a type imports this module. The classes of the last two come from its type hints,
-because importing `decimal` and `uuid` makes a component larger.
+The classes of the last two come from the machine's type hints or values, because importing `decimal` and
+`uuid` makes a component larger.
 """
 
 import re

@@ -33,6 +33,7 @@ from .codec import (
     TupleCodec,
     VariantCodec,
 )
+from .everyday import BY_CLASS_NAME
 from .values import Case, DeclarationError, Err, FormerNames, Ok, Scalar, UnknownCase, Variant
 
 FLAGS_MAX = 32
@@ -140,11 +141,8 @@ def codec_of(hint: Any, place: str, enclosing: tuple[type, ...] = ()) -> Codec:
         return _set(origin, codec_of(arguments[0], place, enclosing), place)
     if origin is Literal:
         return _literal(arguments, place)
-    if is_value_class(hint):
-        from .everyday import BY_CLASS_NAME
-
-        if hint.__name__ in BY_CLASS_NAME:
-            return _named.setdefault(hint, BY_CLASS_NAME[hint.__name__](hint))
+    if is_value_class(hint) and hint.__name__ in BY_CLASS_NAME:
+        return _named.setdefault(hint, BY_CLASS_NAME[hint.__name__](hint))
     if isinstance(hint, typing.NewType):
         return codec_of(hint.__supertype__, place, enclosing)
     if type(hint).__name__ == "TypeAliasType":  # The statement `type` of Python 3.12.

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypedDict, Ty
 
 from .codec import EnumCodec, Field, OptionCodec, RecordCodec
 from .context import imports
-from .cursor import check_limit, scan
+from .cursor import Selection, check_limit, scan
 from .keys import KEY_BYTES_MAX, encode_key, end_of, letters_of
 from .refusals import IndexNotReadyError, bad_request
 from .values import DeclarationError, MismatchError
@@ -94,18 +94,24 @@ class Index(Generic[K, V]):
     ) -> Iterator[tuple[K, V]]:
         """Iterates over keys and values. It visits each row once, even if the loop moves it in the index."""
         low, high = self._span(values, bounds)
-        return (item for _, item in self._rows(low, high, bounds, check_limit(limit)))
+        steps = (item for _, item in self._rows(low, high, bounds, check_limit(limit)))
+        return Selection(steps, lambda: limit != 0 and any(self._rows(low, high, bounds, 1, is_scratch=True)))
 
     def keys(self, *values: object, limit: int | None = None, **bounds: Unpack[Bounds]) -> Iterator[K]:
         """Iterates over the keys of `items`."""
-        return (key for key, _ in self.items(*values, limit=limit, **bounds))
+        items = self.items(*values, limit=limit, **bounds)
+        return Selection((key for key, _ in items), lambda: bool(items))
 
     def values(self, *values: object, limit: int | None = None, **bounds: Unpack[Bounds]) -> Iterator[V]:
         """Iterates over the values of `items`."""
-        return (value for _, value in self.items(*values, limit=limit, **bounds))
+        items = self.items(*values, limit=limit, **bounds)
+        return Selection((value for _, value in items), lambda: bool(items))
 
     def __iter__(self) -> Iterator[K]:
-        return self.keys()
+        return iter(self.keys())
+
+    def __bool__(self) -> bool:
+        return bool(self.table)
 
     def __contains__(self, value: object) -> bool:
         # Python would otherwise look for the field's value among the keys.
@@ -173,13 +179,13 @@ class Index(Generic[K, V]):
             raise error.inside(f"`{field.attribute}` in {self}") from None
 
     def _rows(
-        self, low: bytes, high: bytes, bounds: Bounds, limit: int | None
+        self, low: bytes, high: bytes, bounds: Bounds, limit: int | None, is_scratch: bool = False
     ) -> Iterator[tuple[bytes, tuple[K, V]]]:
         visited: set[bytes] = set()
         for entry, _ in scan(low, high, bool(bounds.get("reverse")), None, limit) if limit != 0 else ():
             fields = self._match_fields(entry, len(self.prefix))
             key = entry[fields.end() :] if fields else b""
-            if key not in visited and (item := self._row_of(entry, key, False)):
+            if key not in visited and (item := self._row_of(entry, key, is_scratch)):
                 visited.add(key)
                 yield entry, item
                 if len(visited) == limit:

@@ -2,7 +2,7 @@
 
 import contextlib
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import cached_property
 from typing import Any, Generic, TypedDict, TypeVar, Unpack, cast, overload
 from weakref import WeakSet
@@ -422,7 +422,7 @@ class Table(Generic[K, V]):
         self.delete(key)
 
     def __iter__(self) -> Iterator[K]:
-        return self.keys()
+        return iter(self.keys())
 
     def __bool__(self) -> bool:
         return any(self._scan({"limit": 1}))
@@ -451,16 +451,20 @@ class Table(Generic[K, V]):
 
     def items(self, **span: Unpack[Span[K]]) -> Iterator[tuple[K, V]]:
         """Iterates over rows in the order of their keys. Each step sees the table as it is then."""
-        for stored, row in self._scan(span):
-            yield self.read_item(stored, row, False)
+        return self._select((self.read_item(stored, row, False) for stored, row in self._scan(span)), span)
 
     def keys(self, **span: Unpack[Span[K]]) -> Iterator[K]:
         """Iterates over the keys of `items`."""
-        return (self._read_key(stored) for stored, _ in self._scan(span))
+        return self._select((self._read_key(stored) for stored, _ in self._scan(span)), span)
 
     def values(self, **span: Unpack[Span[K]]) -> Iterator[V]:
         """Iterates over the values of `items`."""
-        return (value for _, value in self.items(**span))
+        return self._select((self.read_item(stored, row, False)[1] for stored, row in self._scan(span)), span)
+
+    def _select(self, steps: Generator[W, None, None], span: Span[K]) -> Iterator[W]:
+        return cursor.Selection(
+            steps, lambda: span.get("limit") != 0 and any(self._scan(span | {"limit": 1}))
+        )
 
     def page(self, after: K | None, limit: int) -> list[tuple[K, V]]:
         """Returns up to `limit` rows after a key, or from the first row. A shorter page is the last."""

@@ -15,6 +15,7 @@ from conftest import Load
 
 from statehouse import MismatchError
 from statehouse.codec import STRICT
+from statehouse.context import _json
 from statehouse.hints import codec_of
 from statehouse.keys import decode_key, encode_key
 from statehouse.testing import CrashError, Host
@@ -113,6 +114,18 @@ def test_a_machine_without_these_types_does_not_import_their_modules() -> None:
     script = (
         "import sys, statehouse.describe, statehouse.schema, statehouse.sources\n"
         "statehouse.Table('t', key=str, value=list[int]).prepare()\n"
-        "assert not {'decimal', 'uuid', 'statehouse.everyday'} & sys.modules.keys()"
+        "assert not {'decimal', 'uuid'} & sys.modules.keys()"
     )
     subprocess.run([sys.executable, "-S", "-c", script], cwd=Path(__file__).parents[1], check=True)
+
+
+def test_a_posted_dict_has_canonical_everyday_values() -> None:
+    values = [
+        Decimal("1E+2"),
+        date(2027, 1, 2),
+        datetime.fromisoformat("2027-01-01T10:00+01:00"),
+        UUID(int=0),
+    ]
+    assert _json({"x": values}) == f'{{"x":["100","2027-01-02","2027-01-01T09:00:00Z","{UUID(int=0)}"]}}'
+    with pytest.raises(TypeError, match="JSON cannot hold"):
+        _json({"x": object()})

@@ -52,6 +52,14 @@ def filled(load: Load, options: str = OPTIONS, count: int = 6) -> Host:
 @pytest.mark.parametrize(
     ("expression", "expected"),
     [
+        ("[bool(f(t)) for f in (teams.keys, teams.values, teams.items) for t in 'az']", [True, False] * 3),
+        (
+            "[bool(f(start=k)) for f in (users.keys, users.values, users.items) for k in (6, 7)]",
+            [True, False] * 3,
+        ),
+        ("bool(keys := teams.keys('a')), users.delete(6), next(keys), list(keys)", (True, None, 4, [2])),
+        ("bool(teams.keys(limit=0)), bool(users.keys(limit=0))", (False, False)),
+        ("bool(teams), users.clear(), bool(teams)", (True, None, False)),
         ("list(teams)", [6, 4, 2, 5, 3, 1]),
         ("list(teams.keys('a', after=44))", [4, 2]),
         ("list(teams.keys('a', start=44, end=48, reverse=True))", [4, 6]),
