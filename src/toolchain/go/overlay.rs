@@ -57,6 +57,11 @@ const PATCHES: &[Patch] = &[
         text: "func (it *Iter) Next() {",
         replacement: "func (it *Iter) nextUnordered() {",
     },
+    Patch {
+        files: &["runtime/print.go"],
+        text: "func gwrite(b []byte) {",
+        replacement: "$0 b = b[:machineRoom(len(b))]",
+    },
     // The order of `sync.Map`.
     Patch { files: &["internal/sync/hashtriemap.go"], text: "uintptr(runtime_rand())", replacement: "0" },
     Patch {

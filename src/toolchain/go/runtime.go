@@ -204,3 +204,16 @@ func machineChoice() uint64 {
 	mixed = (mixed ^ mixed>>27) * 0x94d049bb133111eb
 	return mixed ^ mixed>>31
 }
+
+// machineCrashBytesLeft keeps a crash's output within the last 2 KiB, which the host reports. It leaves room for the
+// message of a fatal error, which is printed before the crash begins.
+var machineCrashBytesLeft = 1850
+
+// machineRoom returns how many of these bytes to print, so that a crash's stack does not displace its message.
+func machineRoom(count int) int {
+	if gp := getg(); gp != nil && gp.m.dying > 0 {
+		count = min(count, machineCrashBytesLeft)
+		machineCrashBytesLeft -= count
+	}
+	return count
+}
