@@ -353,6 +353,7 @@ fn key_lines(lost: &LostKeys, are_withheld: bool, description: Option<&Descripti
         let cut =
             if *key_bytes > key.len() as u64 { format!("... ({key_bytes} bytes)") } else { String::new() };
         let text = row_key_text(key, description).filter(|_| cut.is_empty());
+        let text = text.or_else(|| reserved_key_text(key, description));
         let key = output::printable(text.as_ref().map_or(key, String::as_bytes));
         lines.push(format!("  {:7} {key}{cut}", output::printable(change.as_bytes())));
     }
@@ -362,6 +363,22 @@ fn key_lines(lost: &LostKeys, are_withheld: bool, description: Option<&Descripti
         rest => lines.push(format!("  and {rest} more; `--limit` lists up to 1000")),
     }
     lines
+}
+
+/// Describes a key that the libraries keep besides a table's rows (docs/table-format.md).
+fn reserved_key_text(key: &[u8], description: Option<&Description>) -> Option<String> {
+    let mut parts = key.strip_prefix(b"\0")?.split(|byte| *byte == 0);
+    let what = match str::from_utf8(parts.next()?).ok()? {
+        "indexes" => return Some("(the progress of the indexes)".to_owned()),
+        "i" => "an index entry",
+        "ready" => "the mark of a complete index",
+        "count" => "the row count",
+        "id" => "the last generated id",
+        _ => return None,
+    };
+    let stored_name = str::from_utf8(parts.next()?).ok()?;
+    let table = description.and_then(|description| description.stored_table(stored_name));
+    Some(format!("({what} of {})", table.map_or(stored_name, |table| table.name.as_str())))
 }
 
 fn warnings(preview: &RollbackPreview) -> Vec<String> {
@@ -482,4 +499,17 @@ pub fn crashes(count: u32) -> String {
 
 fn time(time_ms: u64) -> String {
     output::time(LogTime(time_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::reserved_key_text;
+
+    #[test]
+    fn reserved_keys_are_described() {
+        let text = |key: &[u8]| reserved_key_text(key, None);
+        assert_eq!(text(b"\0i\0users\0\xff").as_deref(), Some("(an index entry of users)"));
+        assert_eq!(text(b"\0count\0users").as_deref(), Some("(the row count of users)"));
+        assert_eq!(text(b"\0other\0users"), None);
+    }
 }

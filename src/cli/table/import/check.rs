@@ -242,7 +242,8 @@ impl<'a> FileCheck<'a> {
             for (index, holder) in holders.into_iter().filter(|(_, holder)| *holder != row.pair.key) {
                 let fault = format!(
                     "the table's row {holder:.100} already has this {}: change that row first, or in \
-                     an earlier line",
+                     an earlier line; to swap values, first give it a temporary one with `statehouse \
+                     table put`",
                     index.fields.join(", ")
                 );
                 let holder =
