@@ -368,7 +368,7 @@ fn key_lines(lost: &LostKeys, are_withheld: bool, description: Option<&Descripti
 /// Describes a key that the libraries keep besides a table's rows (docs/table-format.md).
 fn reserved_key_text(key: &[u8], description: Option<&Description>) -> Option<String> {
     let mut parts = key.strip_prefix(b"\0")?.split(|byte| *byte == 0);
-    let what = match str::from_utf8(parts.next()?).ok()? {
+    let purpose = match str::from_utf8(parts.next()?).ok()? {
         "indexes" => return Some("(the progress of the indexes)".to_owned()),
         "i" => "an index entry",
         "ready" => "the mark of a complete index",
@@ -378,7 +378,7 @@ fn reserved_key_text(key: &[u8], description: Option<&Description>) -> Option<St
     };
     let stored_name = str::from_utf8(parts.next()?).ok()?;
     let table = description.and_then(|description| description.stored_table(stored_name));
-    Some(format!("({what} of {})", table.map_or(stored_name, |table| table.name.as_str())))
+    Some(format!("({purpose} of {})", table.map_or(stored_name, |table| table.name.as_str())))
 }
 
 fn warnings(preview: &RollbackPreview) -> Vec<String> {
