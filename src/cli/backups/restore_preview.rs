@@ -74,11 +74,24 @@ pub async fn preview(
         return Ok(construct!(MessageEffects { pairs: Vec::new(), unchecked }));
     }
     unchecked.extend(plan.missing_receivers(&earlier, present));
-    let pairs = match plan.is_copy() && running.is_some() {
-        true => earlier.iter().flat_map(PairEffect::of_copy).collect(),
-        false => PairEffect::of_restore(&earlier, &others),
+    let pairs = if plan.is_copy() && running.is_some() {
+        unchecked.extend(earlier.iter().filter_map(deferred_work_of_copy));
+        earlier.iter().flat_map(PairEffect::of_copy).collect()
+    } else {
+        PairEffect::of_restore(&earlier, &others)
     };
     Ok(construct!(MessageEffects { pairs, unchecked }))
+}
+
+/// Warns of a copy that has used its outbox. Only its module knows which timers and replies send messages.
+fn deferred_work_of_copy(copy: &Accounts) -> Option<String> {
+    (copy.since_ms > 0).then(|| {
+        format!(
+            "the timers and replies that wait in the copy {name} run again, and may send what the original \
+             has sent: check them with `statehouse outbox list {name}` before you resume its outbox",
+            name = copy.name
+        )
+    })
 }
 
 /// The destinations of the backup and of the `present` cluster that are open to a restored machine.

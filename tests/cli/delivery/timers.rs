@@ -67,7 +67,8 @@ fn a_restored_copy_does_nothing_until_it_is_resumed() {
     wait_drained(&node, "a");
     let count = ask(&node, "b", "count");
 
-    node.run(["restore", location, "--machine", "a", "--as", "copy"]).ok();
+    let copied = node.run(["restore", location, "--machine", "a", "--as", "copy"]);
+    assert!(copied.code == 0 && copied.stderr.contains("wait in the copy copy run again"), "{copied:?}");
     node.run(["restore", location, "--machine", "a", "--as", "moved", "--keep-history"]).ok();
     // A timer of a running machine measures several intervals.
     apply(&node, "a", "after 500 note passed");
