@@ -226,11 +226,11 @@ lint: ## check the formatting, clippy's lints, and the dependencies (licences, s
 	tests/released/check-client
 	$(TOOLS)/bin/cargo-deny --locked --workspace check --hide-inclusion-graph bans licenses sources
 	shellcheck $(addprefix .ci/,crate prepare rocksdb run suites) $(addprefix tests/released/,build check-client) \
-		tests/guests/go-env.sh tests/harness/compiler.sh tests/races/run \
+		tests/guests/go-env.sh tests/harness/compiler.sh tests/races/run guests/quickjs/fuzz/run \
 		guests/quickjs/build src/toolchain/rust/rustc-wrapper.sh $$(grep -lr '^#!.*bash' tests/typed)
 	shellcheck --external-sources benches/versus_peers/run
 	$(TOOLS)/ruff/bin/ruff check --no-cache $(addprefix tests/released/,library make projects upgrade) tests/typed/*.py \
-		tests/typed/run tests/typed/rust/run benches/instances.py deploy/bill-of-materials
+		tests/typed/run tests/typed/rust/run benches/instances.py benches/tables.py deploy/bill-of-materials
 
 .PHONY: audit
 audit: ## look for known vulnerabilities of the dependencies (downloads their database from GitHub)

@@ -13,11 +13,12 @@
 //! - `backups`: backups, restores and recoveries; `balancer`: moves leaders and replicas between nodes
 //! - `cluster`: adds and removes nodes, and moves replicas to where the catalog wants them
 //! - `users`: users, roles and their limits; `upgrades`: rehearsals, guards, rollbacks and replay files;
-//!   `outbox::operator`: operators' changes of outboxes and destinations; `tables`: their access to rows
+//!   `outbox::operator`: operators' changes of outboxes and destinations
 //! - `report`: the status of nodes and replicas
 //! - `machines`: creates, upgrades and deletes machines; [`leases`], with sessions; [`watches`];
 //!   `consistency`: compares and repairs replicas; `health`: health checks;
 //!   `outbox::delivery`: fires timers, and delivers messages and webhooks
+//! - `tables`: operators' access to rows
 //! - `modules`: uploads and deletes modules, and copies them between nodes
 //! - `upkeep`: work in the background
 //! - `commands`: clients' commands and queries
