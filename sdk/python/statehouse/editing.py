@@ -109,7 +109,7 @@ def _put_rows(table: Table[Any, Any], rows: list[Json], expected: bytes | None) 
         row = check_row_size(table.tag + table.value_codec.write(value).encode())
         if row != former:
             _check_expected(former, expected)
-            table.store(key, stored, value, row, needs_ready)
+            table.store_encoded(key, stored, value, row, needs_ready)
         counts["added" if former is None else "unchanged" if row == former else "changed"] += 1
         return key
 

@@ -338,9 +338,9 @@ class Table(Generic[K, V]):
             row = self.tag + codec.write(value).encode()
         except MismatchError as error:
             raise error.inside(f"{self.name}[{key!r:.60}]") from None
-        self.store(key, stored, value, row, True)
+        self.store_encoded(key, stored, value, row, True)
 
-    def store(self, key: K, stored: bytes, value: V, row: bytes, needs_ready: bool) -> None:
+    def store_encoded(self, key: K, stored: bytes, value: V, row: bytes, needs_ready: bool) -> None:
         """Writes an encoded row with its entries. For the library's own use."""
         if upkeep := self.upkeep:
             try:

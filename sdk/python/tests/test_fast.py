@@ -207,3 +207,19 @@ def test_an_inner_command_without_an_undo_log_cannot_fail_unnoticed(load: Load) 
     """)
     with pytest.raises(CrashError, match="UndoError: inner raised StopIteration"):
         Host(module).call(module.outer)
+
+
+def test_a_subclass_of_table_may_have_its_own_store(load: Load) -> None:
+    module = load("""
+        class Scores(Table):
+            def store(self, name: str) -> None:
+                self[name] = 1
+
+        scores = Scores("scores", key=str, value=int)
+
+        @command
+        def add(name: str) -> int:
+            scores.store(name)
+            return scores[name]
+    """)
+    assert Host(module).call(module.add, "ann") == 1

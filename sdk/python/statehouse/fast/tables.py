@@ -101,7 +101,7 @@ def _setter(source: Source, table: Table[Any, Any], keying: str) -> dict[str, An
             elif {is_plain} and not cursor.pages:
                 {HOST}.set(stored, row)
             else:
-                self.store(key, stored, value, row, True)
+                self.store_encoded(key, stored, value, row, True)
     """)
 
 
