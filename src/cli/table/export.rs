@@ -57,7 +57,9 @@ pub struct ExportTable {
 
 impl ExportTable {
     pub async fn run(self, global: &Global) -> anyhow::Result<()> {
-        let path = self.output.as_deref().filter(|path| *path != Path::new("-"));
+        // Following these links would replace a file to which the shell appends.
+        let standard_output = ["-", "/dev/stdout", "/dev/fd/1"].map(Path::new);
+        let path = self.output.as_deref().filter(|path| !standard_output.contains(path));
         let format = match self.format.or_else(|| path.and_then(RowFormat::of_file)) {
             None if path.and_then(Path::extension).is_some() => {
                 return Err(Usage("name the file *.csv or *.jsonl, or add --format".into()).into());

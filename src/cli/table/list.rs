@@ -92,7 +92,7 @@ impl TablePass {
         let (finding, next) = match self.is_migration {
             true => (
                 format!("the conversion of the table {table} failed for {failed} rows"),
-                "or upgrade to a module that converts them. Above 100 rows, only that clears this report"
+                "or upgrade to a module that converts them. If over 100 failed, only that clears this report"
                     .to_owned(),
             ),
             false => (

@@ -72,6 +72,7 @@ fn an_unreadable_row_is_named_and_can_be_mended() {
     assert_eq!(json_lines(skipped.ok())[1]["value"]["open"], true, "the guest converts the third row");
 
     table(&node, "reindex lots").failed(1, &["1 failed", "table reindex shop lots"]);
+    piped(&node, "import lots --ignore tags", &lots(2..3)).failed(2, &["may lose its `tags`", "--replace"]);
     table(&node, "put lots 2 title=t").failed(1, &["every field"]);
     let fields = "title=t seller=s code= price=1 ends=2027-01-01T00:00:00Z open=true listed= token= tags=";
     table(&node, &format!("put lots 2 {fields}")).ok();
@@ -84,4 +85,9 @@ fn an_unreadable_row_is_named_and_can_be_mended() {
     table(&node, "list --wait").ok();
     table(&node, &format!("export lots --output {file}")).ok();
     assert_eq!(std::fs::read_to_string(&file).unwrap(), mended);
+
+    let appended = std::fs::File::options().append(true).open(&file).unwrap();
+    let mut export = node.command(["table", "export", "shop", "lots", "--format=csv", "-o", "/dev/stdout"]);
+    assert!(export.stdout(appended).output().unwrap().status.success());
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), mended.repeat(2));
 }

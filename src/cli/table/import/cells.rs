@@ -81,7 +81,8 @@ impl<'a> CellReader<'a> {
             RowType::Scalar(Type::Bool) if is_among(&FALSE_WORDS) => Ok(Some("false".into())),
             RowType::Scalar(Type::Date) => dates::date(&text, *date_order),
             RowType::Scalar(Type::Timestamp) => dates::timestamp(&text, *date_order, utc_offset.as_deref()),
-            RowType::Enum(cases) => {
+            // The hyphen of `A-` separates no words, so that is not the case `a`.
+            RowType::Enum(cases) if !text.starts_with('-') && !text.ends_with('-') => {
                 let mut similar = cases.iter().filter(|case| is_same_name(&case.name, &text));
                 Ok(similar.next().filter(|_| similar.next().is_none()).map(|case| case.name.clone()))
             }

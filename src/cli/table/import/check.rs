@@ -288,6 +288,12 @@ impl<'a> FileCheck<'a> {
                 )
             });
         }
+        if !live.error.is_empty() {
+            let name = &self.columns.all[*pending.kept.first()?].name;
+            return Some(format!(
+                "the unreadable row {key:.100} may lose its `{name}`: add it to the file, or give --replace"
+            ));
+        }
         let (before, after) =
             (self.columns.split(key, &live.value).ok()?, self.columns.split(key, &new.value).ok()?);
         let name = &self.columns.all[*pending.kept.iter().find(|at| before[**at] != after[**at])?].name;

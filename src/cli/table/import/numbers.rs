@@ -34,7 +34,8 @@ impl NumberReader {
         let (point, comma) = (plain(mantissa, '.'), plain(mantissa, ','));
         let is_integer = ty.integer_range().is_some();
         if !exponent.is_empty() {
-            let number = if mantissa.contains(',') { comma } else { point };
+            let has_comma = self.mark.map_or(mantissa.contains(','), |mark| mark == DecimalMark::Comma);
+            let number = if has_comma { comma } else { point };
             let Some((number, power)) = number.zip(exponent[1..].parse::<i16>().ok()) else {
                 return Ok(None);
             };

@@ -108,6 +108,7 @@ fn a_local_value_is_read_exactly_or_refused_with_its_remedy() {
         ("u64", "1.23E+15", "", Err("rounded")),
         ("u64", "1,23E+15", "--allow-exponents", Ok("1230000000000000")),
         ("decimal", "-1.50E-05", "--allow-exponents", Ok("-0.0000150")),
+        ("u64", "1,234E+3", "--allow-exponents --decimal point", Ok("1234000")),
         ("date", "5-Oct-2027", "", Ok("2027-10-05")),
         ("date", "5 Oct 27", "", Err("four digits")),
         ("timestamp", "August 5, 2027 1:00 PM -01:00", "", Ok("2027-08-05T14:00:00Z")),
@@ -128,6 +129,13 @@ fn a_local_value_is_read_exactly_or_refused_with_its_remedy() {
             (found, _) => panic!("{cell}: {found:?}"),
         }
     }
+}
+
+#[test]
+fn a_case_may_be_spelled_differently_but_keeps_its_sign() {
+    let grades = table("\"u8\"", r#"{"enum":["a","not-graded"]}"#);
+    assert_eq!(read(&grades, "key,value\n1,Not graded", "").unwrap()[0].value, "\"not-graded\"");
+    assert!(read(&grades, "key,value\n1,A-", "").unwrap_err().contains("line 2, column 2"));
 }
 
 /// Pieces of text that mean something to CSV, JSON or a spreadsheet, between bars.
