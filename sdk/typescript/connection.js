@@ -284,7 +284,9 @@ export class Connection {
     } catch (error) {
       const problem = exchange.failed(error);
       if (isCommand && problem.applied === "unknown") attempts.isInDoubt = true;
-      if (isCommand && OUTCOMES.includes(problem.reason)) attempts.isInDoubt = false;
+      // A session stores this refusal, but an idempotency key does not: a delayed attempt may still succeed.
+      const isOpen = problem.reason === "INDEX_NOT_READY" && "Idempotency-Key" in (request.headers ?? {});
+      if (isCommand && !isOpen && OUTCOMES.includes(problem.reason)) attempts.isInDoubt = false;
       attempts.signal.throwIfAborted();
       throw problem;
     } finally {

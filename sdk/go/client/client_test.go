@@ -451,3 +451,14 @@ func TestRefusalsOfTablesAreFinalAndHaveTheirOwnErrors(t *testing.T) {
 		}
 	}
 }
+
+func TestAnIndexThatIsNotReadySettlesNoEarlierAttempt(t *testing.T) {
+	c := play(t, client.Config{},
+		step{"0 POST add k", status(503, `{"reason":"FATE_UNKNOWN","applied":"unknown","retry":true}`)},
+		step{"1 POST add k", status(409, `{"reason":"INDEX_NOT_READY","applied":"no","code":4}`)})
+	_, err := add(t.Context(), c, client.WithKey("k"))
+	var failed *client.Error
+	if !errors.Is(err, client.ErrIndexNotReady) || !errors.As(err, &failed) || !failed.MayBeApplied {
+		t.Errorf("got %v", err)
+	}
+}

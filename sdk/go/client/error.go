@@ -84,7 +84,10 @@ func (e *Error) Is(target error) bool {
 }
 
 // isOutcome reports whether the error is the machine's own verdict, which every repetition of a command also gets.
-func (e *Error) isOutcome() bool { return e.Code != 0 || e.Reason == ReasonGuestFailed }
+// An idempotency key does not store [ErrIndexNotReady], so a delayed attempt may still succeed.
+func (e *Error) isOutcome() bool {
+	return e.Code != 0 && e.Reason != ReasonIndexNotReady || e.Reason == ReasonGuestFailed
+}
 
 // afterDoubt notes that an earlier request of the same attempt may have been applied. The error may be nil.
 func (e *Error) afterDoubt(inDoubt bool) *Error {

@@ -368,6 +368,10 @@ def test_refusals_of_tables_are_typed_and_final(cluster: Cluster, counter: Count
         with pytest.raises(cls) as refused:
             counter.add(1)
         assert not refused.value.may_have_applied
+        cluster.faults["add"] = [lose_answer, fail(reason)]
+        with pytest.raises(cls) as refused:
+            counter.add(1, key=reason)
+        assert refused.value.may_have_applied == (cls is IndexNotReadyError)
 
 
 def test_bad_arguments_and_options_send_nothing(cluster: Cluster, counter: Counter) -> None:

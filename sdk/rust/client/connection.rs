@@ -58,10 +58,10 @@ impl<E> CallError<E> {
         match self {
             CallError::Failed(_)
             | CallError::Duplicate(_)
-            | CallError::IndexNotReady(_)
             | CallError::Refused(_)
             | CallError::Ended { .. } => false,
-            CallError::Unreadable(_) => true,
+            // An idempotency key does not store this refusal, so a delayed attempt may still succeed.
+            CallError::IndexNotReady(_) | CallError::Unreadable(_) => true,
             CallError::Request(error) => error.may_have_been_applied(),
         }
     }

@@ -485,6 +485,8 @@ test("a duplicate and an incomplete index are typed errors, which settle earlier
     problem("DUPLICATE", { status: 409, detail }),
     "drop",
     problem("INDEX_NOT_READY", { status: 409 }),
+    "drop",
+    problem("INDEX_NOT_READY", { status: 409 }),
   ];
   const { add } = await cluster(context, script("add", ...answers));
   await assert.rejects(add(), {
@@ -495,6 +497,7 @@ test("a duplicate and an incomplete index are typed errors, which settle earlier
     fields: ["team", "nick-name"],
   });
   await assert.rejects(add(), { name: "IndexNotReadyError", reason: "INDEX_NOT_READY", applied: "no" });
+  await assert.rejects(add({ idempotencyKey: "k" }), { reason: "INDEX_NOT_READY", applied: "unknown" });
 });
 
 test("a call bypasses `fetch` in Node, unless the program has replaced it or its dispatcher", async (context) => {

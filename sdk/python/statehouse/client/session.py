@@ -65,8 +65,9 @@ class Commands:
                 return self._transport.retry(call, lambda: self._attempt(request, call))
             return self._send_in_session(request, call)
         except CallError as error:
-            # The machine's refusal is the one outcome of all attempts.
-            error.may_have_applied = call.in_doubt and error.reason not in REFUSALS
+            # A stored refusal is the outcome of all attempts. An idempotency key does not store this one.
+            is_open = error.reason == "INDEX_NOT_READY" and "Idempotency-Key" in request.headers
+            error.may_have_applied = call.in_doubt and (is_open or error.reason not in REFUSALS)
             raise
 
     def close(self, call: Call) -> None:
