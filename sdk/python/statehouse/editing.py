@@ -106,7 +106,7 @@ def _put_rows(table: Table[Any, Any], rows: list[Json], expected: bytes | None) 
             raise MismatchError(f"expected [KEY, VALUE], found {show(pair)}")
         key, stored, former = _find(table, pair[0])
         value = table.value_codec.read(pair[1], EDITED)
-        row = check_row_size(table.tag + table.value_codec.write(value).encode())
+        row = check_row_size(table.row_tag + table.value_codec.write(value).encode())
         if row != former:
             _check_expected(former, expected)
             table.store_encoded(key, stored, value, row, needs_ready)

@@ -135,13 +135,13 @@ class Index(Generic[K, V]):
         return Page([item for _, item in found[:limit]], following)
 
     def _cursor_at(self, entry: bytes) -> str:
-        return binascii.b2a_base64(entry[len(self.prefix) :]).translate(_TO_URL, b"=\n").decode()
+        return binascii.b2a_base64(entry[len(self.key_prefix) :]).translate(_TO_URL, b"=\n").decode()
 
     def _entry_at(self, cursor: str) -> bytes:
         try:
-            entry = self.prefix + binascii.a2b_base64(cursor.encode().translate(_FROM_URL) + b"==")
+            entry = self.key_prefix + binascii.a2b_base64(cursor.encode().translate(_FROM_URL) + b"==")
         except ValueError:
-            entry = self.prefix
+            entry = self.key_prefix
         if len(entry) > KEY_BYTES_MAX or self._cursor_at(entry) != cursor:
             raise bad_request(f"{cursor!r:.60} is not a cursor: pass the one of the previous page")
         return entry
@@ -155,7 +155,7 @@ class Index(Generic[K, V]):
         if len(values) + has_range > len(self.fields):
             raise TypeError(f"{self} has no field for {'a range' if has_range else 'the last value'}")
         self.check_ready()
-        low = equal = self.prefix + b"".join(map(self._encode, self.fields, values))
+        low = equal = self.key_prefix + b"".join(map(self._encode, self.fields, values))
         high = end_of(equal)
         if has_range:
             field = self.fields[len(values)]
@@ -183,7 +183,7 @@ class Index(Generic[K, V]):
     ) -> Iterator[tuple[bytes, tuple[K, V]]]:
         visited: set[bytes] = set()
         for entry, _ in scan(low, high, bool(bounds.get("reverse")), None, limit) if limit != 0 else ():
-            fields = self._match_fields(entry, len(self.prefix))
+            fields = self._match_fields(entry, len(self.key_prefix))
             key = entry[fields.end() :] if fields else b""
             if key not in visited and (item := self._row_of(entry, key, is_scratch)):
                 visited.add(key)
@@ -194,7 +194,7 @@ class Index(Generic[K, V]):
     def _row_of(self, entry: bytes, key: bytes, is_scratch: bool) -> tuple[K, V] | None:
         """Reads an entry's row. Replacing an unreadable row leaves entries behind, which have none."""
         table = self.table
-        stored = table.prefix + key
+        stored = table.key_prefix + key
         if (row := imports().get(stored)) is None:
             return None
         item = table.read_item(stored, row, is_scratch)
@@ -223,7 +223,7 @@ class Index(Generic[K, V]):
             form += (b"(?:\0|\1%b)" if len(letters) > 1 else b"%b") % _FIELD_FORMS[letters[-1]]
         self.fields = [known[name] for name in self.attributes]
         self.title = ", ".join(field.name for field in self.fields)
-        self.prefix = entries_prefix(table.stored_name, self.definition)
+        self.key_prefix = entries_prefix(table.stored_name, self.definition)
         self.ready_key = ready_key(table.stored_name, self.definition)
         self._optional = [field.attribute for field in self.fields if isinstance(field.codec, OptionCodec)]
         self._match_fields = re.compile(form, re.DOTALL).match
@@ -231,7 +231,7 @@ class Index(Generic[K, V]):
     def head_of(self, value: Any) -> bytes:
         """Returns a value's entry without the row's key."""
         parts = (encode_key(field.codec, getattr(value, field.attribute)) for field in self.fields)
-        return self.prefix + b"".join(parts)
+        return self.key_prefix + b"".join(parts)
 
     def check_ready(self) -> None:
         if imports().get(self.ready_key) is None:

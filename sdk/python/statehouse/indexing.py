@@ -211,5 +211,5 @@ def _depends_on_default(upkeep: Upkeep, row: bytes) -> bool:
     """Whether the row's entries would be wrong after an upgrade that changes a default."""
     fields = [field for index in upkeep.indexes for field in index.fields if field.has_default]
     fields = [field for field in fields if not isinstance(field.codec, OptionCodec)]
-    names = dict(parse(row.removeprefix(upkeep.table.tag)) if fields else ()).keys()
+    names = dict(parse(row.removeprefix(upkeep.table.row_tag)) if fields else ()).keys()
     return any(names.isdisjoint((field.name, *field.formerly)) for field in fields)

@@ -93,13 +93,13 @@ class Table(Generic[K, V]):
                 raise DeclarationError(f"{each!r} is not a name for a table: use printable text")
         if formerly == name:
             raise DeclarationError(f"the table `{name}` is formerly itself: remove `formerly`")
-        self.prefix = self.stored_name.encode() + b"\0"
+        self.key_prefix = self.stored_name.encode() + b"\0"
         self.upkeep: Upkeep | None = None
         if index or unique or counted:
             self.upkeep = Upkeep(self, declared_indexes(name, index or [], unique or []), bool(counted))
         self._key_hint = key
         self._value_hint = value
-        self.tag = b""
+        self.row_tag = b""
         self._former: list[tuple[Table[K, Any], Callable[[Any], Any]]] = []
         """Each former version, from 1 on, with the function to the next one."""
         # A shortcut that `prepare` opens.
@@ -131,7 +131,7 @@ class Table(Generic[K, V]):
         formerly = None if self.stored_name == self.name else self.stored_name
         table = Table(self.name, key=self._key_hint, value=value, formerly=formerly)
         table.upkeep = self.upkeep and Upkeep(table, self.upkeep.declared, self.upkeep.is_counted)
-        table.tag = f"v{version}:".encode()
+        table.row_tag = f"v{version}:".encode()
         table._former = [*self._former, (self, convert)]
         return table
 
@@ -180,9 +180,9 @@ class Table(Generic[K, V]):
         """Returns the store's key of a row. For the library's own use."""
         # Such a text needs no checks and no escapes.
         if self._key_hint is str and type(key) is str and key.isascii() and "\0" not in key:
-            return self.prefix + key.encode() + b"\0\1"
+            return self.key_prefix + key.encode() + b"\0\1"
         try:
-            return self.prefix + encode_key(self.key_codec, key)
+            return self.key_prefix + encode_key(self.key_codec, key)
         except MismatchError as error:
             raise error.inside(f"a key of the table `{self.name}`") from None
 
@@ -195,7 +195,7 @@ class Table(Generic[K, V]):
         if not self.is_present_version(row):
             row, ranks = self._convert(key, row, ranks or {}, is_final)
         try:
-            value: V = codec.decode(row[len(self.tag) :], STORED)
+            value: V = codec.decode(row[len(self.row_tag) :], STORED)
         except MismatchError as error:
             raise self.row_error(key, str(error)) from None
         if ranks:
@@ -232,7 +232,7 @@ class Table(Generic[K, V]):
                 reason = f"the conversion to version {at + 1} gives another value at each read"
                 raise self.row_error(key, f"{reason}: derive the value from the former one alone")
             data, ranks = converted
-        return self.tag + data, ranks
+        return self.row_tag + data, ranks
 
     def _convert_from(
         self, at: int, key: object, data: bytes, ranks: order.Order
@@ -253,12 +253,12 @@ class Table(Generic[K, V]):
 
     def is_present_version(self, row: bytes) -> bool:
         """Whether a stored row needs no conversion. For the library's own use."""
-        return row.startswith(self.tag) if self.tag else not row.startswith(b"v")
+        return row.startswith(self.row_tag) if self.row_tag else not row.startswith(b"v")
 
     def stored_rows(self, after: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
         """Returns the next stored rows, or none at the table's end. For the library's own use."""
-        start = self.prefix if after is None else after + b"\0"
-        return list(imports().scan(start, end_of(self.prefix), limit, False))
+        start = self.key_prefix if after is None else after + b"\0"
+        return list(imports().scan(start, end_of(self.key_prefix), limit, False))
 
     def checked_key(self, stored: bytes) -> K:
         """Decodes a stored key. Raises `RowError`. For the library's own use."""
@@ -266,7 +266,7 @@ class Table(Generic[K, V]):
             if self.store_key(key := self._read_key(stored)) == stored:
                 return key
         reason = f"the key is no {self.key_codec.expected()}"
-        raise RowError(self.name, f"0x{stored[len(self.prefix) :].hex()}", reason)
+        raise RowError(self.name, f"0x{stored[len(self.key_prefix) :].hex()}", reason)
 
     def rewrite(self, stored: bytes, row: bytes) -> None:
         """Converts a stored row in place. Raises `RowError`. For the library's own use."""
@@ -281,7 +281,7 @@ class Table(Generic[K, V]):
     def store_again(self, stored: bytes, value: V) -> None:
         """Stores a row as it was read, without its entries. For the library's own use."""
         codec = self.value_codec
-        self._replace(stored, self.tag + codec.write(value).encode(), order.of(codec, value))
+        self._replace(stored, self.row_tag + codec.write(value).encode(), order.of(codec, value))
 
     def _replace(self, stored: bytes, row: bytes, ranks: order.Order) -> None:
         imports().set(stored, check_row_size(row))
@@ -291,7 +291,7 @@ class Table(Generic[K, V]):
     def _read_key(self, stored: bytes) -> K:
         try:
             key: K
-            key, end = decode_key(self.key_codec, stored, len(self.prefix))
+            key, end = decode_key(self.key_codec, stored, len(self.key_prefix))
             if end == len(stored):
                 return key
         except DECODING_ERRORS:
@@ -335,7 +335,7 @@ class Table(Generic[K, V]):
     def __setitem__(self, key: K, value: V) -> None:
         codec, stored = self.value_codec, self.store_key(key)
         try:
-            row = self.tag + codec.write(value).encode()
+            row = self.row_tag + codec.write(value).encode()
         except MismatchError as error:
             raise error.inside(f"{self.name}[{key!r:.60}]") from None
         self.store_encoded(key, stored, value, row, True)
@@ -375,7 +375,7 @@ class Table(Generic[K, V]):
     def _unused_id(self: "Table[Id, V]") -> Id:
         if not isinstance(codec := self.key_codec, IntegerCodec):
             raise TypeError(f"the table `{self.name}` has keys of {codec.expected()}, and ids are integers")
-        last = imports().scan(self.prefix, end_of(self.prefix), 1, True)
+        last = imports().scan(self.key_prefix, end_of(self.key_prefix), 1, True)
         greatest = max(self.last_id(), self._read_key(last[0][0]) if last else 0)
         if greatest >= codec.max:
             raise OverflowError(
@@ -385,11 +385,11 @@ class Table(Generic[K, V]):
 
     def last_id(self) -> int:
         """Returns the last generated id, or 0. For the library's own use."""
-        return int(imports().get(_ID_PREFIX + self.prefix[:-1]) or 0)
+        return int(imports().get(_ID_PREFIX + self.key_prefix[:-1]) or 0)
 
     def record_id(self, key: int) -> None:
         """Sets the last generated id. For the library's own use."""
-        imports().set(_ID_PREFIX + self.prefix[:-1], b"%d" % key)
+        imports().set(_ID_PREFIX + self.key_prefix[:-1], b"%d" % key)
 
     # Not `__len__`, which `list(table)` would call, also while the count is being built.
     def count(self) -> int:
@@ -443,11 +443,11 @@ class Table(Generic[K, V]):
         """Deletes all rows. Their keys and index entries count towards the limit on a command's writes."""
         if self.upkeep:
             self.upkeep.clear()
-        imports().delete_span(self.prefix, end_of(self.prefix))
+        imports().delete_span(self.key_prefix, end_of(self.key_prefix))
         if self.has_order:
-            imports().delete_span(order.PREFIX + self.prefix, order.PREFIX + end_of(self.prefix))
-        copies.note_delete(self.prefix)
-        cursor.note_clear(self.prefix)
+            imports().delete_span(order.PREFIX + self.key_prefix, order.PREFIX + end_of(self.key_prefix))
+        copies.note_delete(self.key_prefix)
+        cursor.note_clear(self.key_prefix)
 
     def items(self, **span: Unpack[Span[K]]) -> Iterator[tuple[K, V]]:
         """Iterates over rows in the order of their keys. Each step sees the table as it is then."""
@@ -475,7 +475,7 @@ class Table(Generic[K, V]):
             raise TypeError(
                 f"unknown argument `{unknown[0]}`: use start, after, end, prefix, reverse or limit"
             )
-        low, prefix = self.prefix, span.get("prefix", ())
+        low, prefix = self.key_prefix, span.get("prefix", ())
         if not isinstance(prefix, tuple) or len(prefix) > len(self.key_codec.parts):
             raise TypeError(
                 f"the prefix {prefix!r:.60} is not a tuple of first parts of {self.key_codec.expected()}"

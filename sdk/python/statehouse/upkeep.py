@@ -66,7 +66,7 @@ class Upkeep:
 
     def entries_of(self, stored: bytes, value: object) -> list[bytes]:
         """Returns a row's entry in each index. Raises `MismatchError` if one is too long."""
-        key, entries = stored[len(self.table.prefix) :], []
+        key, entries = stored[len(self.table.key_prefix) :], []
         for index in self.indexes:
             entries.append(entry := index.head_of(value) + key)
             if len(entry) > KEY_BYTES_MAX:
@@ -83,7 +83,7 @@ class Upkeep:
             except MismatchError:
                 pass
             else:
-                tail = stored[len(self.table.prefix) :]
+                tail = stored[len(self.table.key_prefix) :]
                 return [index.head_of(value) + tail for index in self.indexes]
         return [None] * len(self.indexes)
 
@@ -100,7 +100,7 @@ class Upkeep:
             if (index := self.indexes[at]).may_conflict(value):
                 if needs_ready:
                     index.check_ready()
-                head = entry[: len(table.prefix) - len(stored)]
+                head = entry[: len(table.key_prefix) - len(stored)]
                 if (other := index.first_holder(head, end_of(head))) is not None:
                     raise DuplicateError(table.name, index.attributes, other, index.title)
         return changes, row is None
@@ -130,7 +130,7 @@ class Upkeep:
         imports().delete_span(prefix, end_of(prefix))
         cursor.note_clear(prefix)
         if self.is_counted:
-            self._change_count(self.table.prefix, None)
+            self._change_count(self.table.key_prefix, None)
 
     def _change_count(self, stored: bytes, added: int | None) -> None:
         """Adds to the count, or zeroes it. During a pass, only the visited rows count."""

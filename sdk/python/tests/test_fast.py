@@ -161,7 +161,7 @@ def test_tables_agree(seed: int) -> None:
                 assert written(fast, key, value) == store
                 assert repr(fast[key]) == repr(fast.get(key)) == repr(expected)
             pairs = [(stored, generator.damaged(store[stored])) for _ in range(20)]
-            for pair in [*pairs, (generator.damaged(stored, len(fast.prefix)), store[stored])]:
+            for pair in [*pairs, (generator.damaged(stored, len(fast.key_prefix)), store[stored])]:
                 assert outcome(fast.read_item, *pair, True) == outcome(general.read_item, *pair, True), pair
     generator.has_strangers = True
     for _ in range(30):

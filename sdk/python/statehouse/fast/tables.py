@@ -80,7 +80,7 @@ def _keying(source: Source, table: Table[Any, Any]) -> str:
                 stored = last_stored
             else:
                 try:
-                    stored = {_encoding(source, table.prefix, [(table.key_codec, "key")], general)}
+                    stored = {_encoding(source, table.key_prefix, [(table.key_codec, "key")], general)}
                 except Exception:
                     stored = {general}
                 {remembering}
@@ -93,7 +93,7 @@ def _setter(source: Source, table: Table[Any, Any], keying: str) -> dict[str, An
         def __setitem__(self, key, value):
             {keying}
             try:
-                row = {writing(source, table.value_codec, "value", table.tag)}
+                row = {writing(source, table.value_codec, "value", table.row_tag)}
             except Exception:
                 row = None
             if row is None:
@@ -108,7 +108,9 @@ def _setter(source: Source, table: Table[Any, Any], keying: str) -> dict[str, An
 def _getters(source: Source, table: Table[Any, Any], keying: str) -> dict[str, Any]:
     codec = table.value_codec
     try:
-        plain, escaped = (reading_row(source, codec, table.tag, has_escapes) for has_escapes in (False, True))
+        plain, escaped = (
+            reading_row(source, codec, table.row_tag, has_escapes) for has_escapes in (False, True)
+        )
     except UnsupportedError:
         return {}
 
@@ -166,7 +168,7 @@ def _key_reader(source: Source, table: Table[Any, Any]) -> dict[str, Any]:
     return source.define(f"""
         def _read_key(self, stored):
             try:
-                found = {fullmatch}(stored, {len(table.prefix)})
+                found = {fullmatch}(stored, {len(table.key_prefix)})
                 return {", ".join(values)}{"," if table.key_codec.parts else ""}
             except Exception:
                 pass
@@ -177,5 +179,5 @@ def _key_reader(source: Source, table: Table[Any, Any]) -> dict[str, Any]:
 def _specialize_index(index: Index[Any, Any]) -> None:
     source = Source(Index=Index, index=index)
     values = [(field.codec, f"value.{field.attribute}") for field in index.fields]
-    encoding = _encoding(source, index.prefix, values, "Index.head_of(index, value)")
+    encoding = _encoding(source, index.key_prefix, values, "Index.head_of(index, value)")
     vars(index).update(source.define(f"def head_of(value): return {encoding}"))
