@@ -10,6 +10,7 @@ import filecmp
 import json
 import os
 import random
+import re
 import statistics
 import subprocess
 import sys
@@ -20,6 +21,7 @@ from pathlib import Path
 
 COMPONENT = str(Path(__file__).parent.parent / "guests/lots/lots.component.wasm")
 LOOK_UPS = 5_000
+SILENT_SECONDS_MAX = 15
 
 
 def code(key: int) -> str:
@@ -43,7 +45,9 @@ def measure(command: list[str]) -> tuple[float, float]:
         errors = process.stderr.read()
         _, status, usage = os.wait4(process.pid, 0)
     assert status == 0, errors
-    return time.monotonic() - begun, usage.ru_maxrss / 1024
+    seconds = time.monotonic() - begun
+    assert seconds < SILENT_SECONDS_MAX or re.search(rb"\d+ rows (checked|imported|exported)", errors), "no progress"
+    return seconds, usage.ru_maxrss / 1024
 
 
 def transfers(client: list[str], folder: str, rows: int) -> dict[str, tuple[float, float]]:
