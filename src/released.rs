@@ -9,6 +9,7 @@
 pub use self::channel as inbox;
 
 pub mod access {
+    pub(crate) use statehouse_internal_client::access::*;
     pub use statehouse_internal_client::access::{
         Change, Claims, Enable, End, GRANT_KEYS_BYTES_MAX, GRANTS_MAX, GrantChange, Keys, Membership,
         NAME_BYTES_MAX, RECORDS_MAX, ROOT, Right, RoleGrant, RoleRecord, Rules, RulesChange, SECRET_BYTES,

@@ -77,7 +77,7 @@ const SERVED_RAW: [&str; 2] = ["KV", "Watch"];
 /// Services that have gained methods since a release. Their server traits have defaults, so that
 /// implementations written for that release still compile. Not for services that stream responses: tonic's
 /// defaults change the signatures of those methods.
-const EXTENDED: [&str; 4] = ["Backups", "Machines", "Members", "Modules"];
+const EXTENDED: [&str; 5] = ["Backups", "Destinations", "Machines", "Members", "Modules"];
 
 type Done = Result<(), Box<dyn error::Error>>;
 
@@ -104,6 +104,8 @@ fn statehouse(out: &Path) -> Done {
         generator =
             generator.extern_path(format!(".statehouse.v1.{message}"), format!("crate::access::{own}"));
     }
+    generator =
+        generator.extern_path(".statehouse.access.v1.StrangerLimits", "crate::access::StrangerLimits");
     let mut config = Config::new();
     config.service_generator(Box::new(Services));
     // Without these two, tonic replaces the generator of services with its own.

@@ -1,7 +1,10 @@
 //! Users, roles and tokens, on every way into a node.
 
 mod audit;
+mod calls;
+mod issuers;
 mod logins;
+pub mod provider;
 mod strangers;
 mod streams;
 
@@ -194,6 +197,33 @@ fn guessing_a_password_slows_down_only_the_guesser() {
     login(&node, "root");
 }
 
+#[test]
+fn users_change_their_own_password_and_revoke_their_own_tokens() {
+    let node = Node::temporary(&[]);
+    let root = enable(&node);
+    run_with(node.command(["user", "add", "ann"]).env("STATEHOUSE_TOKEN", &root), PASSWORD.as_bytes()).ok();
+    let change = |token: &str, name: &[&str], present: &str, new: &str| {
+        let mut command = node.command([&["user", "password"], name].concat());
+        run_with(command.env("STATEHOUSE_TOKEN", token).env("STATEHOUSE_PASSWORD", present), new.as_bytes())
+    };
+    let ann = login(&node, "ann");
+    change(&ann, &[], "wrong horse", "another horse").failed(1, &["present password", "is wrong"]);
+    change(&ann, &[], PASSWORD, "short").failed(1, &["at least 8"]);
+    change(&ann, &["root"], PASSWORD, "another horse").failed(1, &["administer"]);
+    run_as(&node, &ann, &["token", "revoke", "root"]).failed(1, &["administer"]);
+    change(&ann, &["ann"], PASSWORD, "another horse").ok();
+    run_as(&node, &ann, &["auth", "status"]).failed(1, &["revoked"]);
+    let ann = run_with(&mut node.command(["login", "ann"]), b"another horse").ok().to_owned();
+
+    // A token that expires must not turn into a password that does not.
+    let robot = add(&node, &root, "robot", &[]);
+    change(&robot, &[], PASSWORD, "another horse").failed(1, &["has no password"]);
+    for (token, arguments) in [(ann, &["token", "revoke"][..]), (robot, &["token", "revoke", "robot"])] {
+        run_as(&node, &token, arguments).ok();
+        run_as(&node, &token, &["auth", "status"]).failed(1, &["revoked"]);
+    }
+}
+
 /// Sends an empty message to a method, and returns the status.
 async fn call(channel: &Channel, path: &str, token: Option<&str>) -> Result<(), Status> {
     let mut request = Request::new(stream::iter([()]));
@@ -216,8 +246,10 @@ const OPEN: [&str; 6] = [
     "/etcdserverpb.Auth/Authenticate",
     "/etcdserverpb.Auth/AuthStatus",
 ];
+const REVOKE_OWN_TOKENS: &str = "/statehouse.access.v1.Account/RevokeTokens";
 /// Methods for every user. `Machines/List` leaves out the machines of others.
-const FOR_USERS: [&str; 8] = [
+const FOR_USERS: [&str; 9] = [
+    REVOKE_OWN_TOKENS,
     "/statehouse.v1.Machines/List",
     "/statehouse.v1.Members/List",
     "/statehouse.v1.Modules/Get",
@@ -240,7 +272,7 @@ const STREAMS: [&str; 5] = [
 async fn no_method_answers_a_user_without_rights() {
     let node = serve();
     let root = enable(&node);
-    let stranger = add(&node, &root, "stranger", &[]);
+    let [stranger, leaver] = ["stranger", "leaver"].map(|name| add(&node, &root, name, &[]));
     let ports = [
         (&node.client, &[statehouse::proto::DESCRIPTORS, tonic_health::pb::FILE_DESCRIPTOR_SET][..]),
         (&node.etcd[0], &[statehouse::proto::etcd::DESCRIPTORS, tonic_health::pb::FILE_DESCRIPTOR_SET]),
@@ -256,7 +288,8 @@ async fn no_method_answers_a_user_without_rights() {
                     |called: Result<(), Status>| called.map_or_else(|status| status.code(), |()| Code::Ok);
                 let anonymous = tokio::time::timeout(TIMEOUT, call(&channel, &path, None)).await;
                 let anonymous = code(anonymous.expect("an answer in time"));
-                let known = tokio::time::timeout(TIMEOUT, call(&channel, &path, Some(&stranger))).await;
+                let token = if path == REVOKE_OWN_TOKENS { &leaver } else { &stranger };
+                let known = tokio::time::timeout(TIMEOUT, call(&channel, &path, Some(token))).await;
                 let known = code(known.expect("an answer in time"));
                 let is_denied = match &*path {
                     path if OPEN.contains(&path) => true,

@@ -21,6 +21,17 @@ pub fn present(user: &str) -> anyhow::Result<String> {
     })
 }
 
+/// Reads the present password of a user who changes it. Standard input is for the new one.
+pub fn before_change(user: &str) -> anyhow::Result<String> {
+    if let Some(password) = variable()? {
+        return Ok(password);
+    }
+    ask(&format!("Present password of {user}: ")).map_err(|_| {
+        Usage(format!("this needs the present password of {user}: set {VARIABLE}, as there is no terminal"))
+            .into()
+    })
+}
+
 /// Reads the password of a user who logs in.
 pub fn of_login(user: &str) -> anyhow::Result<String> {
     if variable()?.is_some() || io::stdin().is_terminal() {

@@ -9,9 +9,12 @@ use anyhow::Context;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use super::anonymous::Anonymous;
 use crate::access::ROOT;
 use crate::cli::input::password;
 use crate::cli::{Global, duration, output};
+use crate::client::Client;
+use crate::error::Error;
 use crate::id::LogTime;
 use crate::node::Node;
 use crate::proto::v1::change_users_request::Change;
@@ -50,6 +53,12 @@ pub enum Auth {
     /// Print whether requests are checked, and which user this client is
     #[command(after_help = "Examples:\n  statehouse auth status --json")]
     Status,
+    /// Print or set the role and the limits of callers without a token
+    #[command(after_help = "Examples:\n  \
+        statehouse auth anonymous visitor\n  \
+        statehouse auth anonymous visitor --limit query-rate=500\n  \
+        statehouse auth anonymous --none")]
+    Anonymous(Anonymous),
 }
 
 impl Auth {
@@ -67,12 +76,16 @@ impl Auth {
                 changed(global, &client.change_users(Change::Enable(enable)).await?)
             }
             Auth::Disable => changed(global, &client.change_users(Change::Disable(DisableUsers {})).await?),
+            Auth::Anonymous(anonymous) => anonymous.run(global, &client).await,
             Auth::Status => {
                 let (enabled, user) = client.who_am_i().await?;
                 let identity =
                     user.as_ref().map_or_else(|| "no user".into(), |user| format!("the user {user}"));
                 let text = match enabled {
                     true => format!("requests are checked; this client is {identity}"),
+                    false if user.is_some() => {
+                        format!("only end users are checked; this client is {identity}")
+                    }
                     false => "requests are not checked: every client may do everything".into(),
                 };
                 global.print(json!({ "enabled": enabled, "user": user }), text)
@@ -92,6 +105,25 @@ pub fn changed(global: &Global, late_nodes: &[String]) -> anyhow::Result<()> {
         ));
     }
     Ok(())
+}
+
+/// Warns that roles restrict nobody who leaves out the token.
+pub(super) async fn warn_unless_enabled(client: &Client) {
+    if let Ok((false, _)) = client.who_am_i().await {
+        output::notice("warning: callers without a token may do everything until `statehouse auth enable`");
+    }
+}
+
+/// Makes a change to the account `name` as an administrator. `None` if the client is that user, and may not.
+pub(super) async fn change_unless_own(
+    client: &Client,
+    name: &str,
+    change: Change,
+) -> Result<Option<Vec<String>>, Error> {
+    match client.change_users(change).await {
+        Err(Error::Denied(_)) if client.who_am_i().await?.1.as_deref() == Some(name) => Ok(None),
+        done => done.map(Some),
+    }
 }
 
 /// Writes a token of an administrator to a file that only its owner can read: the way back after a lock-out.
@@ -168,11 +200,11 @@ pub enum TokenCommand {
         expires: u64,
     },
     /// Revoke all tokens of a user
-    #[command(after_help = "Examples:\n  statehouse token revoke prometheus")]
+    #[command(after_help = "Examples:\n  statehouse token revoke prometheus\n  statehouse token revoke")]
     Revoke {
-        /// The user
+        /// The user [default: yourself, which needs no right]
         #[arg(value_name = "USER")]
-        name: String,
+        name: Option<String>,
     },
 }
 
@@ -184,7 +216,13 @@ impl TokenCommand {
                 print(global, &client.issue_token(&name, Some(Duration::from_millis(expires))).await?)
             }
             TokenCommand::Revoke { name } => {
-                changed(global, &client.change_users(Change::RevokeTokens(name)).await?)
+                if let Some(name) = name
+                    && let Some(late_nodes) =
+                        change_unless_own(&client, &name, Change::RevokeTokens(name.clone())).await?
+                {
+                    return changed(global, &late_nodes);
+                }
+                changed(global, &client.revoke_own_tokens().await?)
             }
         }
     }

@@ -1,5 +1,8 @@
-//! The commands `auth`, `user` and `role`: users, their roles and their tokens.
+//! The commands `auth`, `user`, `role` and `issuer`: users, their roles and tokens, and end users.
 
+mod anonymous;
 pub(super) mod auth;
+pub(super) mod issuer;
+pub(super) mod limits;
 pub(super) mod role;
 pub(super) mod user;

@@ -7,9 +7,10 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::auth::changed;
-use crate::access::{Right, RoleGrant};
+use crate::access::{CALL, Right, RoleGrant};
 use crate::cli::{Global, Usage, output};
 use crate::client::span;
+use crate::error::Error;
 use crate::json::bytes_json;
 use crate::proto::v1::Role;
 use crate::proto::v1::change_users_request::Change;
@@ -20,6 +21,7 @@ const RIGHTS: &str = "Rights on the cluster:\n  \
     upload      upload modules\n\
     Rights on machines:\n  \
     manage      create, upgrade, configure and delete the machine\n  \
+    call        call the functions of --function, and nothing else\n  \
     command     send any command, and open sessions\n  \
     query       send any query\n  \
     watch       watch all keys\n  \
@@ -57,6 +59,7 @@ pub enum RoleCommand {
         Examples:\n  \
         statehouse role grant operators monitor\n  \
         statehouse role grant team-a manage command query --machine 'team-a-*'\n  \
+        statehouse role grant customer call --machine shop --function place,my-orders\n  \
         statehouse role grant app read write --prefix /app/\n  \
         statehouse role grant app read --from a --to c"))]
     Grant(Rights),
@@ -71,10 +74,13 @@ pub struct Rights {
     name: String,
     /// The rights
     #[arg(required = true, value_name = "RIGHT", value_parser = right)]
-    rights: Vec<Right>,
+    rights: Vec<i32>,
     /// The machine; a * at the end stands for any rest of its name
     #[arg(long, value_name = "NAME", default_value = "kv")]
     machine: String,
+    /// For call: the functions, separated by commas, or * for all
+    #[arg(long = "function", value_name = "NAME", value_delimiter = ',')]
+    functions: Vec<String>,
     /// For read and write: this key [default: all keys]
     #[arg(long, value_name = "KEY", conflicts_with_all = ["prefix", "from", "to"])]
     key: Option<OsString>,
@@ -89,10 +95,11 @@ pub struct Rights {
     to: Option<OsString>,
 }
 
-fn right(name: &str) -> Result<Right, String> {
+/// The number of a right.
+fn right(name: &str) -> Result<i32, String> {
     let found = Right::ALL.into_iter().find(|right| right.name() == name);
-    found.ok_or_else(|| {
-        let names: Vec<&str> = Right::ALL.iter().map(|right| right.name()).collect();
+    found.map(i32::from).or((name == "call").then_some(CALL)).ok_or_else(|| {
+        let names: Vec<&str> = Right::ALL.iter().map(|right| right.name()).chain(["call"]).collect();
         format!("there is no such right; there are {}", names.join(", "))
     })
 }
@@ -100,11 +107,28 @@ fn right(name: &str) -> Result<Right, String> {
 impl Rights {
     /// The grants that the arguments describe.
     fn grants(&self) -> Result<Vec<RoleGrant>, Usage> {
-        let Rights { rights, machine, key, prefix, from, to, .. } = self;
-        let names_keys = key.is_some() || prefix.is_some() || from.is_some();
-        if let Some(right) = rights.iter().find(|right| names_keys && !right.is_of_keys()) {
+        let Rights { machine, functions, key, prefix, from, to, .. } = self;
+        let rights: Vec<Right> =
+            self.rights.iter().filter_map(|right| Right::try_from(*right).ok()).collect();
+        let has_call = self.rights.contains(&CALL);
+        let whole = rights.iter().find(|right| !right.is_of_keys()).map(|right| right.name());
+        if (key.is_some() || prefix.is_some() || from.is_some())
+            && let Some(name) = whole.or(has_call.then_some("call"))
+        {
+            return Err(Usage(format!(
+                "`{name}` is not for keys. For builtin:kv, grant `read` and `write` by themselves; for \
+                 another machine, write a query that shows a part of the data, and grant `call` on it"
+            )));
+        }
+        if let Some(right) = rights.first().filter(|_| !functions.is_empty()) {
             let name = right.name();
-            return Err(Usage(format!("`{name}` is not for keys: grant `read` and `write` by themselves")));
+            return Err(Usage(format!("`{name}` is not for single functions: grant `call` by itself")));
+        }
+        if has_call {
+            if functions.is_empty() {
+                return Err(Usage("`call` needs --function with names of functions, or '*' for all".into()));
+            }
+            return Ok(functions.iter().map(|function| RoleGrant::call(machine, function.trim())).collect());
         }
         let bytes = |text: &OsString| text.clone().into_vec();
         const ALL: &[u8] = &[0];
@@ -132,7 +156,17 @@ impl RoleCommand {
             RoleCommand::Add { name } => client.change_users(Change::AddRole(name)).await?,
             RoleCommand::Remove { name } => client.change_users(Change::RemoveRole(name)).await?,
             RoleCommand::Grant(rights) => {
-                client.change_grants(&rights.name, Vec::new(), rights.grants()?).await?
+                let late_nodes = client.change_grants(&rights.name, Vec::new(), rights.grants()?).await?;
+                let machine = &rights.machine;
+                if !rights.functions.is_empty()
+                    && !machine.ends_with('*')
+                    && let Err(Error::NotFound(_)) = client.interface(machine).await
+                {
+                    output::notice(format_args!(
+                        "warning: there is no machine {machine:?} yet, so the functions were not checked"
+                    ));
+                }
+                late_nodes
             }
             RoleCommand::Revoke(rights) => {
                 let grants = rights.grants()?;
@@ -157,8 +191,11 @@ fn check_granted(roles: &[Role], name: &str, grants: &[RoleGrant]) -> anyhow::Re
     }
 }
 
-/// The right, the machine and the keys of a grant, as people write them.
-fn described(grant: &RoleGrant) -> [String; 3] {
+/// The right, the machine and the keys or the function of a grant, as people write them.
+pub fn described(grant: &RoleGrant) -> [String; 3] {
+    if let Some(function) = grant.function() {
+        return ["call", grant.machine.as_str(), function].map(|text| output::printable(text.as_bytes()));
+    }
     let name =
         Right::try_from(grant.right).map_or_else(|_| grant.right.to_string(), |right| right.name().into());
     let printable = output::printable;
@@ -181,7 +218,9 @@ fn list(global: &Global, roles: &[Role]) -> anyhow::Result<()> {
             if !machine.is_empty() {
                 json["machine"] = machine.into();
             }
-            if !grant.key.is_empty() {
+            if let Some(function) = grant.function() {
+                json["function"] = function.into();
+            } else if !grant.key.is_empty() {
                 json["key"] = bytes_json(&grant.key);
                 json["range_end"] = bytes_json(&grant.range_end);
             }
@@ -201,7 +240,7 @@ fn list(global: &Global, roles: &[Role]) -> anyhow::Result<()> {
         }
         rows.extend(role.grants.iter().map(|grant| [vec![name.clone()], described(grant).to_vec()].concat()));
     }
-    Ok(output::table(&["ROLE", "RIGHT", "MACHINE", "KEYS"], &rows)?)
+    Ok(output::table(&["ROLE", "RIGHT", "MACHINE", "KEYS OR FUNCTION"], &rows)?)
 }
 
 #[cfg(test)]
@@ -209,7 +248,11 @@ mod tests {
     use super::*;
 
     fn all_keys(rights: &[Right]) -> Rights {
-        Rights { rights: rights.to_vec(), machine: "kv".into(), ..Rights::default() }
+        Rights {
+            rights: rights.iter().copied().map(i32::from).collect(),
+            machine: "kv".into(),
+            ..Rights::default()
+        }
     }
 
     #[test]

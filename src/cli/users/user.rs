@@ -3,10 +3,11 @@
 use clap::{ArgGroup, Subcommand};
 use serde_json::json;
 
-use super::auth::changed;
+use super::auth::{change_unless_own, changed};
 use crate::access::UserLimits;
 use crate::cli::input::password;
-use crate::cli::{Global, output, settings};
+use crate::cli::{Global, Usage, output, settings};
+use crate::client::Client;
 use crate::proto::v1::change_users_request::Change;
 use crate::proto::v1::{NewPassword, NewUser, User, UserRole};
 
@@ -41,12 +42,15 @@ pub enum UserCommand {
         name: String,
     },
     /// Change the password of a user, and revoke the user's tokens
-    #[command(after_help = "Examples:\n  \
+    #[command(after_help = "Every user can change their own password, with the present one from \
+        STATEHOUSE_PASSWORD or the terminal.\n\n\
+        Examples:\n  \
+        statehouse user password\n  \
         statehouse user password ann\n  \
         statehouse user password ann < password.txt")]
     Password {
-        /// Name of the user
-        name: String,
+        /// Name of the user [default: yourself]
+        name: Option<String>,
     },
     /// Limit the commands, watches, leases and state of a user
     #[command(
@@ -103,10 +107,7 @@ impl UserCommand {
                 Change::AddUser(NewUser { name, password, roles })
             }
             UserCommand::Remove { name } => Change::RemoveUser(name),
-            UserCommand::Password { name } => {
-                let password = password::new(&name)?;
-                Change::SetPassword(NewPassword { user: name, password })
-            }
+            UserCommand::Password { name } => return changed(global, &set_password(&client, name).await?),
             UserCommand::Limit { name, command_rate, watches, leases, state_bytes } => {
                 Change::LimitUser(UserLimits {
                     user: name,
@@ -121,6 +122,20 @@ impl UserCommand {
         };
         changed(global, &client.change_users(change).await?)
     }
+}
+
+async fn set_password(client: &Client, name: Option<String>) -> anyhow::Result<Vec<String>> {
+    let Some(user) = name else {
+        let user = client.who_am_i().await?.1.ok_or_else(|| Usage("name a user, or log in".into()))?;
+        let present = password::before_change(&user)?;
+        return Ok(client.change_own_password(&present, &password::new(&user)?).await?);
+    };
+    let new = password::new(&user)?;
+    let change = Change::SetPassword(NewPassword { user: user.clone(), password: new.clone() });
+    Ok(match change_unless_own(client, &user, change).await? {
+        Some(late_nodes) => late_nodes,
+        None => client.change_own_password(&password::before_change(&user)?, &new).await?,
+    })
 }
 
 /// Parses a size like the setting of machines; 0 removes the limit.

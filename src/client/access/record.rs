@@ -79,7 +79,7 @@ pub struct RoleRecord {
 /// One right, on some machines, and for some rights on some keys. Clients send it as it is stored.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct RoleGrant {
-    /// The right.
+    /// The right: a [`Right`], unless the grant has a [`function`](RoleGrant::function).
     #[prost(enumeration = "Right", tag = "1")]
     pub right: i32,
     /// The name of a machine, or its beginning followed by `*`. Empty for rights that are not about machines.
@@ -178,6 +178,19 @@ impl RoleGrant {
 
     /// Checks that the grant means something. The error names the mistake.
     pub fn check(&self) -> Result<(), String> {
+        self.function().map_or_else(|| self.check_without_calls(), |function| self.check_call(function))
+    }
+
+    pub(super) fn check_pattern(&self) -> Result<(), String> {
+        match self.machine.strip_suffix('*').unwrap_or(&self.machine).contains('*') {
+            true => Err(format!("{:?}: only the end of a machine's name can be `*`", self.machine)),
+            false => Ok(()),
+        }
+    }
+
+    /// Checks the grant as cluster versions do that lack the right `call`.
+    #[doc(hidden)]
+    pub fn check_without_calls(&self) -> Result<(), String> {
         let Ok(right) = Right::try_from(self.right) else {
             return Err(format!("there is no right {}: a node may run an earlier release", self.right));
         };
@@ -188,9 +201,7 @@ impl RoleGrant {
                 false => format!("the right `{name}` needs the name of a machine, or `*` for all"),
             });
         }
-        if self.machine.strip_suffix('*').unwrap_or(&self.machine).contains('*') {
-            return Err(format!("{:?}: only the end of a machine's name can be `*`", self.machine));
-        }
+        self.check_pattern()?;
         match (right.is_of_keys(), self.key.is_empty() && self.range_end.is_empty()) {
             (true, true) => Err(format!("the right `{name}` needs a key or a range of keys")),
             (false, false) => Err(format!("the right `{name}` is for whole machines, not for keys")),
@@ -275,6 +286,9 @@ impl fmt::Display for RulesChange {
 
 impl fmt::Display for RoleGrant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(function) = self.function() {
+            return write!(f, "call({}, {function})", self.machine);
+        }
         let name = Right::try_from(self.right).map_or("?", Right::name);
         match &*self.machine {
             "" => f.write_str(name),

@@ -1,12 +1,12 @@
 //! All users and roles of a cluster, and the decisions by them.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
-use super::ROOT;
 use super::keys::Keys;
 use super::record::{Membership, Right, RoleGrant, RoleRecord, RulesChange, Settings, UserRecord};
 use super::token::{Claims, SECRET_BYTES};
+use super::{ALL_FUNCTIONS, CALL, ROOT};
 
 /// The users and roles of a cluster. Copies share the records.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -44,6 +44,7 @@ impl UserIdentity {
 pub struct User<'r> {
     rules: &'r Rules,
     record: &'r UserRecord,
+    roles: &'r [String],
 }
 
 impl Rules {
@@ -57,7 +58,14 @@ impl Rules {
         if identity.token_revision.is_some_and(|revision| revision < record.tokens_since) {
             return Err(format!("the tokens of {name:?} were revoked: log in again"));
         }
-        Ok(User { rules: self, record })
+        Ok(User { rules: self, record, roles: &record.roles })
+    }
+
+    /// A user with these roles and an empty record: an end user, or a caller without a token.
+    #[doc(hidden)]
+    pub fn holder_of<'r>(&'r self, roles: &'r [String]) -> User<'r> {
+        static EMPTY: LazyLock<UserRecord> = LazyLock::new(UserRecord::default);
+        User { rules: self, record: &EMPTY, roles }
     }
 
     /// Issues a token for an existing user.
@@ -99,7 +107,7 @@ impl Rules {
             RulesChange::RevokeRole(Membership { user, role }) if role == ROOT => user,
             _ => return None,
         };
-        let users = self.users.values().map(|record| User { rules: self, record });
+        let users = self.users.values().map(|record| User { rules: self, record, roles: &record.roles });
         let (leaving, remaining): (Vec<User<'_>>, Vec<User<'_>>) =
             users.filter(|user| user.is_administrator()).partition(|user| user.record.name == *name);
         let has_password = |users: &[User<'_>]| users.iter().any(|user| !user.record.password.is_empty());
@@ -120,13 +128,13 @@ impl<'r> User<'r> {
     }
 
     fn grants(self) -> impl Iterator<Item = &'r RoleGrant> + Clone {
-        let roles = self.record.roles.iter().filter_map(|role| self.rules.roles.get(role));
+        let roles = self.roles.iter().filter_map(|role| self.rules.roles.get(role));
         roles.flat_map(|role| &role.grants)
     }
 
     /// Whether the user may do everything.
     pub fn is_administrator(self) -> bool {
-        self.record.roles.iter().any(|role| role == ROOT)
+        self.roles.iter().any(|role| role == ROOT)
             || self.grants().any(|grant| grant.right == Right::Administer as i32)
     }
 
@@ -157,10 +165,29 @@ impl<'r> User<'r> {
         self.is_administrator() || keys.are_within(granted)
     }
 
-    /// Whether the user has any right on a machine.
+    /// Whether the right `call` allows the user a function of a machine.
+    #[doc(hidden)]
+    pub fn may_call(self, machine: &str, function: &str) -> bool {
+        let mut granted = self.grants().filter(|grant| grant.is_on(machine)).filter_map(RoleGrant::function);
+        granted.any(|granted| granted == function || granted == ALL_FUNCTIONS)
+    }
+
+    /// Whether the user has the right `call` for any function of a machine.
+    #[doc(hidden)]
+    pub fn has_calls(self, machine: &str) -> bool {
+        self.grants().any(|grant| grant.right == CALL && grant.is_on(machine))
+    }
+
+    /// Whether the user has the right `call`, and no other.
+    #[doc(hidden)]
+    pub fn has_only_calls(self) -> bool {
+        !self.is_administrator() && self.grants().map(|grant| grant.right == CALL).min() == Some(true)
+    }
+
+    /// Whether the user has any right on a machine, other than `call`.
     pub fn knows(self, machine: &str) -> bool {
         self.is_administrator()
             || self.has(Right::Monitor, "")
-            || self.grants().any(|grant| grant.is_on(machine))
+            || self.grants().any(|grant| grant.right != CALL && grant.is_on(machine))
     }
 }

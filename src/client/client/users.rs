@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use super::{ANSWER_BYTES_MAX, Client, RetryPolicy, all_pages};
 use crate::access::RoleGrant;
+use crate::access::v1::account_client::AccountClient;
+use crate::access::v1::{ChangePasswordRequest, RevokeTokensRequest};
 use crate::error::Error;
 use crate::proto::v1::change_users_request::Change;
 use crate::proto::v1::users_client::UsersClient;
@@ -82,6 +84,37 @@ impl Client {
         let message = v1::ChangeUsersRequest { change: Some(change) };
         let call = |channel, message| async move { UsersClient::new(channel).change(message).await };
         Ok(self.call(RetryPolicy::IfNotDone, message, call).await?.late_nodes)
+    }
+
+    /// Adds a role unless it exists.
+    #[doc(hidden)]
+    pub async fn ensure_role(&self, name: &str) -> Result<Vec<String>, Error> {
+        match self.change_users(Change::AddRole(name.into())).await {
+            Err(Error::AlreadyExists(_)) => Ok(Vec::new()),
+            added => added,
+        }
+    }
+
+    /// Changes the password of this client's user, and revokes that user's tokens. Needs no right. Returns
+    /// the names of nodes that cannot be reached.
+    ///
+    /// # Errors
+    /// `Denied` if the present password is wrong, or the user has none; `Invalid` for a weak new one.
+    pub async fn change_own_password(&self, present: &str, new: &str) -> Result<Vec<String>, Error> {
+        let message = ChangePasswordRequest { present_password: present.into(), new_password: new.into() };
+        let call =
+            |channel, message| async move { AccountClient::new(channel).change_password(message).await };
+        Ok(self.call(RetryPolicy::IfNotDone, message, call).await?.late_nodes)
+    }
+
+    /// Revokes all tokens of this client's user. Needs no right. Returns the names of nodes that cannot be
+    /// reached.
+    ///
+    /// # Errors
+    /// `Denied` for an end user; `FailedPrecondition` if users are not enabled.
+    pub async fn revoke_own_tokens(&self) -> Result<Vec<String>, Error> {
+        let call = |channel, message| async move { AccountClient::new(channel).revoke_tokens(message).await };
+        Ok(self.call(RetryPolicy::IfNotDone, RevokeTokensRequest {}, call).await?.late_nodes)
     }
 
     /// Changes what a role grants: first removes grants, then adds others.

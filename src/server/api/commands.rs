@@ -23,7 +23,16 @@ pub(super) async fn apply(
     trace: Option<TraceContext>,
 ) -> Result<(Applied, Option<String>), Error> {
     let machine = machine?;
-    caller.check_command(&node, &machine, &command).await?;
+    let redact = |error| caller.redact(&node, &machine, error);
+    let command = match caller.admit_command(&node, &machine, command).await {
+        Err(Error::Invalid(why))
+            if numbered.is_some() != idempotency_key.is_some() && !node.is_kv(&machine) =>
+        {
+            numbered.map_or(Ok(()), |_| caller.check_session(&node, &machine))?;
+            return Box::pin(reject(&node, &machine, numbered, idempotency_key, why)).await.map_err(redact);
+        }
+        admitted => admitted.map_err(redact)?,
+    };
     if numbered.is_some() {
         if idempotency_key.is_some() {
             let text = "the command has both a number in a session and an idempotency key: give only one";
@@ -32,6 +41,8 @@ pub(super) async fn apply(
         caller.check_session(&node, &machine)?;
     }
     caller.count_command(&node)?;
+    // A trace costs every node work, and slows its batch down.
+    let trace = trace.filter(|_| !caller.is_stranger());
     let (span, within) = trace.map(|trace| trace.request("command", &machine)).unzip();
     let applied = match &idempotency_key {
         // Boxed, so that the futures of all commands stay small.
@@ -39,10 +50,29 @@ pub(super) async fn apply(
         None => node.apply_explained(&machine, command, numbered.map(Into::into), within).await,
     };
     drop(span);
-    if let Ok((Applied { outcome, .. }, _)) = &applied {
-        audit::note_outcome(outcome);
+    let (applied, reason) = applied.map_err(redact)?;
+    audit::note_outcome(&applied.outcome);
+    Ok((applied, reason.filter(|_| caller.sees_internals(&node, &machine))))
+}
+
+/// Answers a call by the right `call` that does not fit the machine. It may repeat a command that did fit
+/// before a rollback, and its client must not conclude that the command was never applied.
+async fn reject(
+    node: &Node,
+    machine: &str,
+    numbered: Option<v1::Numbered>,
+    key: Option<String>,
+    why: String,
+) -> Result<(Applied, Option<String>), Error> {
+    match node.stored_outcome(machine, numbered.map(Into::into), key.as_deref().unwrap_or_default()).await? {
+        Some((first, _)) if key.is_none() => Ok((first, None)),
+        Some((first, _)) => Err(Error::KeyReused(format!(
+            "{why}. A command with this idempotency key ended at index {}: if this request repeats it, do \
+             not send it with a new key",
+            first.index
+        ))),
+        None => Err(Error::Invalid(why)),
     }
-    applied
 }
 
 /// The trace that a request belongs to. An invalid one is ignored, as W3C Trace Context demands.
@@ -59,10 +89,11 @@ pub(super) async fn query(
     trace: Option<TraceContext>,
 ) -> Result<QueryResponse, Error> {
     let machine = machine?;
-    caller.check_query(&node, &machine, &request).await?;
-    let _span = trace.map(|trace| trace.request("query", &machine).0);
+    let redact = |error| caller.redact(&node, &machine, error);
+    let request = caller.admit_query(&node, &machine, request).await.map_err(redact)?;
+    let _span = trace.filter(|_| !caller.is_stranger()).map(|trace| trace.request("query", &machine).0);
     check_query(&request, request_bytes_max)?;
-    let answered = node.query(&machine, request, consistency?).await?;
+    let answered = node.query(&machine, request, consistency?).await.map_err(redact)?;
     if answered.outcome.is_err() {
         audit::note_refusal();
     }

@@ -183,9 +183,9 @@ impl RestorePlan<'_> {
                 restored.users = rules.users.len();
                 cluster.import(ImportStep::Rules(rules)).await?;
             }
-            (Some(_), Some(_)) => {
-                restored.warnings.push("users and roles were not restored: the cluster has its own".into())
-            }
+            (Some(_), Some(_)) => restored
+                .warnings
+                .push("issuers, users and roles were not restored: the cluster has its own".into()),
             (None, _) => {}
         }
         Ok(restored)

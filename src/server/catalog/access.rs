@@ -2,18 +2,20 @@
 
 use prost::Message;
 
-use super::keys;
 use super::record::RefusalCode;
 use super::store::{ChangeError, Store, refuse};
+use super::{issuers, keys};
 use crate::access::{
     Change, Enable, GrantChange, Membership, RECORDS_MAX, ROOT, RoleRecord, RulesChange, SECRET_BYTES,
     Settings, USER_ROLES_MAX, UserLimits, UserRecord, check_name,
 };
+use crate::id::ClusterVersion;
 use crate::machine::outcome::Context;
 
 pub(super) fn change(store: &mut Store, context: Context, change: Change) -> Result<(), ChangeError> {
     let settings: Settings = store.record(keys::ACCESS)?.unwrap_or_default();
-    let mut rules = Rules { store, settings, time_ms: context.time };
+    let has_end_users = store.version()? >= ClusterVersion::END_USERS;
+    let mut rules = Rules { store, settings, has_end_users, time_ms: context.time };
     rules.settings.revision += 1;
     match change.action {
         Some(RulesChange::Enable(enable)) => rules.enable(enable)?,
@@ -42,6 +44,8 @@ pub(super) fn change(store: &mut Store, context: Context, change: Change) -> Res
 struct Rules<'s, 'f> {
     store: &'s mut Store<'f>,
     settings: Settings,
+    /// Whether the cluster's version has issuers and the right `call`.
+    has_end_users: bool,
     time_ms: u64,
 }
 
@@ -49,7 +53,7 @@ fn is_administrator(user: &UserRecord) -> bool {
     user.roles.iter().any(|role| role == ROOT)
 }
 
-fn row(prefix: u8, name: &str) -> Vec<u8> {
+pub(super) fn row(prefix: u8, name: &str) -> Vec<u8> {
     keys::key(prefix, name.as_bytes())
 }
 
@@ -125,6 +129,9 @@ impl Rules<'_, '_> {
         check_name("user", &user.name).or_else(|why| refuse(RefusalCode::BadName, why))?;
         if self.find_user(&user.name)?.is_some() {
             return refuse(RefusalCode::NameTaken, format!("there is a user {:?} already", user.name));
+        }
+        if self.has_end_users {
+            issuers::check_user_name(self.store, &user.name)?;
         }
         if self.settings.users >= RECORDS_MAX {
             return refuse(RefusalCode::TooMany, format!("there can be {RECORDS_MAX} users"));
@@ -221,6 +228,9 @@ impl Rules<'_, '_> {
                 self.put_user(&user)?;
             }
         }
+        if self.has_end_users {
+            issuers::withdraw_role(self.store, name)?;
+        }
         self.settings.roles -= 1;
         Ok(self.store.call_state.delete(row(keys::ROLES, name))?)
     }
@@ -231,12 +241,16 @@ impl Rules<'_, '_> {
         let mut role = self.role(&role)?;
         role.grants.retain(|grant| !remove.contains(grant));
         for grant in add {
-            grant.check().or_else(|why| refuse(RefusalCode::Malformed, why))?;
+            let checked = if self.has_end_users { grant.check() } else { grant.check_without_calls() };
+            checked.or_else(|why| refuse(RefusalCode::Malformed, why))?;
             if !role.grants.contains(&grant) {
                 role.grants.push(grant);
             }
         }
         role.check().or_else(|why| refuse(RefusalCode::TooMany, why))?;
+        if self.has_end_users {
+            issuers::check_holders(self.store, &role)?;
+        }
         self.put_role(&role)
     }
 }

@@ -10,7 +10,7 @@ use super::balance::{BalanceSettings, MachinePlacement, NodePlacement};
 use super::destinations::Destination;
 use super::keys;
 use super::record::{MachineRecord, ModuleRecord, NodeRecord, ReplicaRecord, digest_of};
-use crate::access::{Rules, Settings};
+use crate::access::{AnonymousAccess, Issuer, Rules, Settings};
 use crate::error::Fault;
 use crate::id::{ClusterVersion, Digest, GroupId, NodeId};
 use crate::machine::overlay::Write;
@@ -34,6 +34,10 @@ pub struct Catalog {
     pub removed: BTreeSet<NodeId>,
     /// Users and roles.
     pub rules: Arc<Rules>,
+    /// The issuers of end users, by name.
+    pub(crate) issuers: BTreeMap<String, Arc<Issuer>>,
+    /// The role and the limits of callers without a token.
+    pub(crate) anonymous: Arc<AnonymousAccess>,
     /// The destinations of webhooks, by name.
     #[doc(hidden)]
     pub destinations: BTreeMap<Arc<str>, Arc<Destination>>,
@@ -98,6 +102,8 @@ impl Catalog {
             (keys::REMOVED_NODES, Some(_)) => drop(self.removed.insert(NodeId(id()?))),
             (keys::NODE_PLACEMENTS, _) => set(&mut self.node_placements, NodeId(id()?), decode(key, value)?),
             (keys::MACHINE_PLACEMENTS, _) => set(&mut self.placements, GroupId(id()?), decode(key, value)?),
+            (keys::ISSUERS, _) => set(&mut self.issuers, text()?, decode(key, value)?.map(Arc::new)),
+            _ if key == keys::ANONYMOUS => self.anonymous = Arc::new(decode(key, value)?.unwrap_or_default()),
             _ if key == keys::BALANCE => self.balance = decode(key, value)?.unwrap_or_default(),
             _ if key == keys::ACCESS => {
                 let settings = value.and_then(|value| Settings::decode(value).ok()).ok_or_else(damaged)?;
@@ -148,6 +154,8 @@ impl Catalog {
             nodes: present.nodes.clone(),
             removed: present.removed.clone(),
             rules: present.rules.clone(),
+            issuers: present.issuers.clone(),
+            anonymous: present.anonymous.clone(),
             destinations: present.destinations.clone(),
             balance: present.balance,
             node_placements: present.node_placements.clone(),

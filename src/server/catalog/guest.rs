@@ -5,7 +5,9 @@ use prost::Message;
 
 use super::record::{Change, Command, ModuleRecord, RefusalCode};
 use super::store::{ChangeError, Store, refuse};
-use super::{BalanceChange, DestinationChange, RemoveModule, access, keys, machines, modules, nodes};
+use super::{
+    BalanceChange, DestinationChange, IssuerChange, RemoveModule, access, keys, machines, modules, nodes,
+};
 use crate::error::Fault;
 use crate::id::{ClusterVersion, Digest, GroupId};
 use crate::machine::call::{CallError, CallState};
@@ -96,6 +98,8 @@ fn later_change(store: &mut Store, context: Context, bytes: &[u8]) -> Result<Byt
     } else if let Some(change) = DestinationChange::read(store, bytes)? {
         change.apply(store)
     } else if let Some(change) = BalanceChange::read(store, bytes)? {
+        change.apply(store)
+    } else if let Some(change) = IssuerChange::read(store, bytes)? {
         change.apply(store)
     } else {
         refuse(RefusalCode::Malformed, "not a command of the catalog")

@@ -19,6 +19,10 @@ pub(super) const NAMES: u8 = b'd';
 pub(super) const USERS: u8 = b'u';
 /// Roles. The name follows.
 pub(super) const ROLES: u8 = b'w';
+/// Issuers of end users. The name follows.
+pub(super) const ISSUERS: u8 = b'e';
+/// The role and the limits of callers without a token.
+pub(super) const ANONYMOUS: &[u8] = b"p";
 /// Destinations of webhooks. The name follows.
 pub(super) const DESTINATIONS: u8 = b'h';
 /// Zones and losses of nodes. The id follows, big-endian.

@@ -7,8 +7,8 @@
 //!
 //! # Layout
 //! - [`record`](self): the records, and the commands that change them; `keys`: the keys of the records
-//! - `guest`: executes the commands; `nodes`, `machines`, `modules`, `access`, `destinations`, `balance`: the
-//!   changes to each; `placement`: chooses nodes for replicas
+//! - `guest`: executes the commands; `nodes`, `machines`, `modules`, `access`, `issuers`, `destinations`,
+//!   `balance`: the changes to each; `placement`: chooses nodes for replicas
 //! - `cache`: the in-memory copy of the catalog on each node; `copies`: makes the next one
 //! - `wanted`: the membership that each group is to have
 
@@ -18,6 +18,7 @@ mod cache;
 mod copies;
 mod destinations;
 mod guest;
+mod issuers;
 mod keys;
 mod machines;
 mod modules;
@@ -38,6 +39,7 @@ pub(crate) use self::copies::SpareCopies;
 pub(crate) use self::destinations::DestinationChange;
 pub use self::destinations::{Destination, Header};
 pub use self::guest::CatalogGuest;
+pub(crate) use self::issuers::{IssuerChange, KeyChange};
 pub(crate) use self::machines::STEP_MACHINES_MAX;
 pub(crate) use self::modules::{RemovalStep, RemoveModule};
 pub use self::nodes::{VOTERS_MAX, removed};

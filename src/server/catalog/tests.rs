@@ -1,6 +1,7 @@
 //! Tests of the catalog's commands, which check the stored rows and the in-memory copy.
 
 mod balance;
+mod issuers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,6 +2,7 @@
 //!
 //! Must never send a request or wake a Raft group: checks run often, and must answer without a majority.
 
+mod access;
 mod guards;
 mod indexes;
 mod lag;
@@ -59,6 +60,7 @@ pub(in crate::node) struct Health {
     catalog: Arc<LocalCatalog>,
     module_cache: Arc<ModuleCache>,
     peers: Arc<Peers>,
+    pub key_failures: Mutex<access::KeyFailures>,
     /// The ports for clients that have TLS.
     tls_ports: Mutex<Vec<Arc<TlsServer>>>,
 }
@@ -73,6 +75,7 @@ impl Health {
             catalog: base.catalog.clone(),
             module_cache: base.module_cache.clone(),
             peers: base.peers.clone(),
+            key_failures: Mutex::default(),
             tls_ports: Mutex::default(),
         }
     }

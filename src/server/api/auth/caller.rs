@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use tonic::codegen::http;
 
+use super::strangers;
 use crate::access::{Keys, Right, User, UserIdentity};
 use crate::api::audit;
 use crate::error::Error;
 use crate::limit::Permit;
 use crate::messages::KeySpan;
 use crate::node::Node;
+use crate::oidc::{self, EndUser};
 use crate::time::Clock;
 
 /// Who sends a request.
@@ -24,6 +26,10 @@ pub enum Caller {
         /// When the client's token expires, which a stream can outlast. `None` for a certificate.
         expires_ms: Option<u64>,
     },
+    /// A client with a token of an issuer.
+    EndUser(Arc<EndUser>),
+    /// A client without a token that calls a machine, with the role of anonymous callers.
+    Visitor,
     /// The node itself, which checks its health.
     Node,
 }
@@ -79,6 +85,9 @@ impl Caller {
     /// # Errors
     /// The token is not valid.
     pub fn with_token(node: &Node, token: &str) -> Result<Caller, Refusal> {
+        if oidc::is_foreign(token) && (token.contains('.') || node.has_issuers()) {
+            return Caller::end_user(node, token);
+        }
         let now_ms = Clock::start().now().wall_ms;
         let checked = node.rules().check_token_with_expiry(token, now_ms, node.cluster());
         let (identity, expires_ms) = checked.map_err(Refusal::Invalid)?;
@@ -94,7 +103,17 @@ impl Caller {
     pub fn name(&self) -> Option<&str> {
         match self {
             Caller::User { identity, .. } => Some(&identity.user),
-            Caller::Anonymous | Caller::Node => None,
+            Caller::EndUser(user) => Some(&user.name),
+            Caller::Anonymous | Caller::Visitor | Caller::Node => None,
+        }
+    }
+
+    /// When the client's token expires, if it has one.
+    pub fn expires_ms(&self) -> Option<u64> {
+        match self {
+            Caller::User { expires_ms, .. } => *expires_ms,
+            Caller::EndUser(user) => Some(user.expires_ms),
+            Caller::Anonymous | Caller::Visitor | Caller::Node => None,
         }
     }
 
@@ -103,6 +122,8 @@ impl Caller {
     pub fn through(&self, node: &Node) -> Node {
         match self {
             Caller::User { identity, .. } => node.for_user(identity.user.clone()),
+            Caller::EndUser(user) => strangers::node_for_end_user(node, user),
+            Caller::Visitor => strangers::node_for_visitor(node),
             Caller::Anonymous | Caller::Node => node.clone(),
         }
     }
@@ -114,19 +135,26 @@ impl Caller {
 
     /// Counts an open watch against the user's limit, until the permit is dropped.
     pub fn count_watch(&self, node: &Node) -> Result<Option<Permit>, Refusal> {
-        let counted = self.name().map_or(Ok(None), |user| node.count_watch(user));
+        let counted = match self.is_stranger() {
+            true => self.through(node).count_stranger_watch(),
+            false => self.name().map_or(Ok(None), |user| node.count_watch(user)),
+        };
         counted.map_err(|why| match why {
             Error::LimitReached(why) => Refusal::OverLimit(why),
             other => Refusal::OverLimit(other.to_string()),
         })
     }
 
-    /// Decides by the present rules. Everything is allowed while users are not enabled.
-    fn decide(&self, node: &Node, is_allowed: impl FnOnce(User<'_>) -> bool) -> Result<bool, Refusal> {
-        if !node.has_rules() {
-            return Ok(true);
-        }
+    /// Decides by the present rules. While users are not enabled, all but strangers may do everything.
+    pub(super) fn decide(
+        &self,
+        node: &Node,
+        is_allowed: impl FnOnce(User<'_>) -> bool,
+    ) -> Result<bool, Refusal> {
         match self {
+            Caller::EndUser(user) => strangers::decide_for_end_user(node, user, is_allowed),
+            Caller::Visitor => strangers::decide_for_visitor(node, is_allowed),
+            _ if !node.has_rules() => Ok(true),
             Caller::Node => Ok(true),
             Caller::Anonymous => Err(Refusal::Anonymous),
             Caller::User { identity, expires_ms } => {
@@ -151,7 +179,7 @@ impl Caller {
     }
 
     /// Checks a request. `machine` is empty if it is about the cluster, `action` describes it.
-    fn demand(
+    pub(super) fn demand(
         &self,
         node: &Node,
         machine: &str,
@@ -162,7 +190,9 @@ impl Caller {
         if self.decide(node, is_allowed)? {
             return Ok(());
         }
-        let user = self.name().unwrap_or_default();
+        let Some(user) = self.name() else {
+            return Err(Refusal::Invalid(format!("callers without a token may not {action}: log in")));
+        };
         Err(Refusal::Denied(format!("the user {user:?} has no role that grants this: {action}")))
     }
 
@@ -247,7 +277,15 @@ impl Caller {
 
     /// Checks that the user may send commands, for a session.
     pub fn check_session(&self, node: &Node, machine: &str) -> Result<(), Refusal> {
-        self.demand_any(node, machine, &[Right::Command, Right::Write], "open sessions of")
+        let is_allowed = |user: User<'_>| {
+            user.has(Right::Command, machine) || user.has(Right::Write, machine) || user.has_calls(machine)
+        };
+        self.demand(node, machine, is_allowed, format_args!("open sessions of the machine {machine:?}"))?;
+        if matches!(self, Caller::Visitor) {
+            let why = "callers without a token have no sessions: log in, or send a random idempotency key";
+            return Err(Refusal::Denied(why.into()));
+        }
+        Ok(())
     }
 
     /// Checks that the user may compare the replicas of a machine.
@@ -263,6 +301,9 @@ impl Caller {
         machine: &str,
         leases: &[u64],
     ) -> Result<(), Error> {
+        if self.has_only_own_sessions(node, machine) {
+            return Box::pin(self.check_own_sessions(node, machine, leases)).await;
+        }
         if !node.has_rules() {
             return Ok(());
         }

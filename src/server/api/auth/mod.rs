@@ -5,18 +5,27 @@
 //! [`Caller`], because the machine and the keys are in the messages.
 //!
 //! Promises: while users are enabled, a method without an entry in the table is for administrators only; a
-//! request without a valid token or certificate reaches no service, except to log in; a node changes nothing
-//! for clients before it knows the present rules.
+//! request without a valid token or certificate reaches no service, except to log in or with the role
+//! of anonymous callers; those and end users reach only the methods for calls; a node changes nothing for
+//! clients before it knows the present rules.
 //!
 //! # Layout
 //! - `caller`: the client of a request, and the checks; `kv`: what requests to the key-value machine need
 //! - `rights`: what each method needs; `watches`: ends watches with their rights or their token
 //! - `passwords`: checks passwords, and slows down guessing; `users`: the gRPC service `Users`
+//! - `strangers`: end users and anonymous callers; `calls`: the right `call`; `grants`: refuses idle grants
+//! - `changes`: wakes streams whose rights may have ended; `issuers`, `account`: two more gRPC services
 
+pub mod account;
 mod caller;
+mod calls;
+mod changes;
+mod grants;
+pub mod issuers;
 mod kv;
 pub mod passwords;
 mod rights;
+mod strangers;
 pub mod users;
 mod watches;
 
@@ -30,7 +39,9 @@ use tonic::body::Body;
 use tonic::codegen::{Service, http};
 
 pub use self::caller::{Caller, Refusal};
+pub use self::changes::RightsChanges;
 use self::rights::Need;
+pub use self::strangers::await_keys;
 pub use self::watches::WatchRights;
 use super::socket::ClientInfo;
 use super::{ServiceContext, audit, refused};
@@ -64,7 +75,7 @@ pub fn admit_call(
     client: Option<&ClientInfo>,
 ) -> Result<(Caller, Option<audit::AuditEntry>), Refusal> {
     let node = &context.node;
-    let is_checked = node.has_rules();
+    let is_checked = node.has_rules() || strangers::is_checked_without_users(node, headers);
     if !is_checked && context.audit.is_none() && node.ready().is_ok() {
         return Ok((Caller::Anonymous, None));
     }
@@ -75,18 +86,24 @@ pub fn admit_call(
         // While a node starts, its copy of the catalog may be from before users were enabled.
         Err(Error::Unavailable(why)) if method.need.is_for_changes() => Err(Refusal::Starting(why)),
         _ if !is_checked || method.need == Need::Nothing => Ok(Caller::Anonymous),
+        _ if method.need == Need::OfCalls => identify(node, headers, client).map(Caller::or_visitor),
         _ => identify(node, headers, client),
     };
     let entry = entry.map(|entry| entry.of_user(admitted.as_ref().ok().and_then(Caller::name)));
+    let is_end_user = admitted.as_ref().is_ok_and(Caller::is_stranger);
     let admitted = admitted.and_then(|caller| {
         match method.need {
             Need::Nothing => {}
+            Need::OfCalls => caller.check_user(node)?,
+            _ if is_end_user => return Err(caller.beyond_calls()),
+            Need::User => caller.check_colleague(node)?,
             Need::Right(right) => caller.check(node, right, "")?,
-            Need::User | Need::OfMachine | Need::NewMachine => caller.check_user(node)?,
+            Need::Account | Need::OfMachine | Need::NewMachine => caller.check_user(node)?,
         }
         Ok(caller)
     });
-    let is_stranger = !matches!(admitted, Ok(_) | Err(Refusal::Denied(_))) || method.need == Need::Nothing;
+    let is_stranger =
+        is_end_user || !matches!(admitted, Ok(_) | Err(Refusal::Denied(_))) || method.need == Need::Nothing;
     let entry = entry.map(|entry| if is_stranger { entry.of_stranger() } else { entry });
     match admitted {
         Ok(caller) => Ok((caller, entry)),
@@ -124,6 +141,10 @@ fn token(headers: &http::HeaderMap) -> Option<&str> {
     Some(scheme.map_or(text, |_| text[7..].trim_start()))
 }
 
+/// Marks a request that has waited for the keys of its token's issuer.
+#[derive(Clone)]
+struct AwaitedKeys;
+
 /// Services behind [`admit`].
 #[derive(Clone)]
 pub struct Admitting<S> {
@@ -134,6 +155,7 @@ pub struct Admitting<S> {
 impl<S> Service<http::Request<Body>> for Admitting<S>
 where
     S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
+    S: Clone + Send + 'static,
     S::Future: Send + 'static,
 {
     type Response = S::Response;
@@ -145,6 +167,17 @@ where
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+        if request.extensions().get::<AwaitedKeys>().is_none()
+            && let Some(fetch) = strangers::fetch_keys(&self.context.node, request.headers())
+        {
+            request.extensions_mut().insert(AwaitedKeys);
+            let mut admitting = self.clone();
+            return Either::Right(Box::pin(async move {
+                fetch.await;
+                let Ok(()) = std::future::poll_fn(|context| admitting.poll_ready(context)).await;
+                admitting.call(request).await
+            }));
+        }
         match admit(&self.context, &mut request) {
             Ok(None) => Either::Left(self.service.call(request)),
             Ok(Some(entry)) => {
@@ -169,6 +202,8 @@ pub fn check_metrics(
     let caller = identify(node, headers, Some(client));
     let name = caller.as_ref().ok().and_then(Caller::name);
     let entry = context.audit.as_ref().map(|log| log.entry("/metrics", true, Some(client)).of_user(name));
+    let is_end_user = caller.as_ref().is_ok_and(Caller::is_stranger);
+    let entry = entry.map(|entry| if is_end_user { entry.of_stranger() } else { entry });
     let checked = caller.and_then(|caller| caller.check(node, Right::Monitor, "")).map_err(Error::from);
     if let Some(entry) = entry {
         entry.finish(audit::code_of_result(&checked));

@@ -10,8 +10,12 @@ use crate::access::Right;
 pub enum Need {
     /// Nothing: for clients that are about to log in, and for checks of the node's health.
     Nothing,
-    /// Any user.
+    /// Any user of the cluster.
+    Account,
+    /// Any user of the cluster, except one whose only right is `call`.
     User,
+    /// Like `OfMachine`, but end users and anonymous callers reach the service too.
+    OfCalls,
     /// A right on a machine or its keys, which the service checks.
     OfMachine,
     /// The right to manage a machine that does not exist yet, which the service checks.
@@ -48,25 +52,30 @@ type ServiceNeeds = &'static [(Need, &'static [&'static str], &'static [&'static
 
 /// The methods of all services.
 const METHODS: &[(&str, ServiceNeeds)] = &[
-    ("statehouse.v1.Commands", &[(Need::OfMachine, &["Apply", "ApplyStream"], &["Query", "QueryStream"])]),
+    ("statehouse.v1.Commands", &[(Need::OfCalls, &["Apply", "ApplyStream"], &["Query", "QueryStream"])]),
     (
         "statehouse.v1.Leases",
-        &[(Need::OfMachine, &["Grant", "Revoke"], &["Renew", "KeepAlive", "Get", "List"])],
+        &[
+            (Need::OfMachine, &["Grant", "Revoke"], &["Get", "List"]),
+            (Need::OfCalls, &[], &["Renew", "KeepAlive"]),
+        ],
     ),
-    ("statehouse.v1.Sessions", &[(Need::OfMachine, &["Open", "Close"], &[])]),
-    ("statehouse.v1.Watches", &[(Need::OfMachine, &[], &["Watch"])]),
+    ("statehouse.v1.Sessions", &[(Need::OfCalls, &["Open", "Close"], &[])]),
+    ("statehouse.live.v1.LiveQueries", &[(Need::OfCalls, &[], &["Subscribe"])]),
+    ("statehouse.v1.Watches", &[(Need::OfCalls, &[], &["Watch"])]),
     (
         "statehouse.v1.Machines",
         &[
             (
                 Need::OfMachine,
-                &["Configure", "SeedRandom", "Isolate", "Upgrade", "Delete"],
-                &["List", "Get", "Describe", "Verify", "Replicas"],
+                &["Configure", "SeedRandom", "Isolate", "Upgrade", "UpgradeFrom", "Delete"],
+                &["List", "Get", "Verify", "Replicas"],
             ),
             // A preview lists keys, so the audit log has it as it has a change.
             (Need::OfMachine, &["PreviewRollback", "Rollback", "Confirm"], &["History"]),
             (Need::OfMachine, &[], &["DescribeRollback", "PreviewDelete"]),
             (Need::OfMachine, &["UpgradeWithDataLoss", "RollbackWithDataLoss"], &["CompareTables"]),
+            (Need::OfCalls, &[], &["Describe"]),
             (Need::NewMachine, &["Create"], &[]),
             (ADMINISTER, &["Reseed"], &["Explain"]),
         ],
@@ -108,15 +117,21 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
             &["Describe", "List", "Read", "CloseSnapshot"],
         )],
     ),
-    ("statehouse.v1.Destinations", &[(ADMINISTER, &["Set", "Rotate", "Remove"], &["List"])]),
+    ("statehouse.calls.v1.Calls", &[(Need::OfMachine, &[], &["ReadLog", "GetFigures"])]),
+    ("statehouse.v1.Destinations", &[(ADMINISTER, &["Set", "Rotate", "Remove"], &["Compare", "List"])]),
     ("statehouse.v1.Backups", &[(ADMINISTER, &["Import"], &["Export", "ReadAccounts"])]),
-    ("statehouse.v1.Nodes", &[(Need::User, &[], &["Status"]), (MONITOR, &[], &["Survey"])]),
+    ("statehouse.v1.Nodes", &[(Need::OfCalls, &[], &["Status"]), (MONITOR, &[], &["Survey"])]),
     (
         "statehouse.v1.Users",
         &[
             (Need::Nothing, &["Login"], &["WhoAmI"]),
             (ADMINISTER, &["IssueToken", "Change"], &["List", "ListRoles"]),
         ],
+    ),
+    ("statehouse.access.v1.Account", &[(Need::Account, &["ChangePassword", "RevokeTokens"], &[])]),
+    (
+        "statehouse.access.v1.Issuers",
+        &[(ADMINISTER, &["Set", "Refresh", "Remove", "SetAnonymous"], &["List"])],
     ),
     ("grpc.health.v1.Health", &[(Need::Nothing, &[], &["Check", "Watch"])]),
     ("grpc.reflection.v1.ServerReflection", &[(Need::User, &[], &["ServerReflectionInfo"])]),

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use tonic::{Request, Response};
 
-use super::{Caller, identify};
+use super::{Caller, grants, identify, strangers};
 use crate::access::{
     self, Enable, GrantChange, Membership, ROOT, Rules, RulesChange, SECRET_BYTES, UserRecord,
 };
+use crate::api::http::dev_login;
 use crate::api::socket::ClientInfo;
 use crate::api::{GrpcResult, PAGE_MAX, ServiceContext, audit, page, refused};
 use crate::error::{Error, Fault};
@@ -62,10 +63,13 @@ pub async fn change(context: &ServiceContext, action: RulesChange) -> Result<Vec
              `statehouse user password`"
         )));
     }
+    if let RulesChange::ChangeGrants(change) = &action {
+        grants::check(&context.node, change).await?;
+    }
     context.node.change_rules(action).await
 }
 
-fn check_enabled(rules: &Rules) -> Result<(), Error> {
+pub(super) fn check_enabled(rules: &Rules) -> Result<(), Error> {
     if rules.settings.enabled {
         return Ok(());
     }
@@ -151,6 +155,9 @@ impl UsersService {
 #[tonic::async_trait]
 impl Users for UsersService {
     async fn login(&self, request: Request<v1::LoginRequest>) -> GrpcResult<v1::Token> {
+        if let Some(token) = dev_login::log_in(&self.0, &request).map_err(refused)? {
+            return Ok(Response::new(token));
+        }
         let address = request.extensions().get::<ClientInfo>().and_then(|client| client.address);
         let v1::LoginRequest { user, password, ttl_ms } = request.into_inner();
         let node = &self.0.node;
@@ -173,8 +180,9 @@ impl Users for UsersService {
         let node = &self.0.node;
         let enabled = node.has_rules();
         let (metadata, extensions, _) = request.into_parts();
-        let caller = match enabled {
-            true => identify(node, &metadata.into_headers(), extensions.get())?,
+        let headers = metadata.into_headers();
+        let caller = match enabled || strangers::is_checked_without_users(node, &headers) {
+            true => identify(node, &headers, extensions.get())?,
             false => Caller::Anonymous,
         };
         if caller.name().is_some() {

@@ -73,9 +73,10 @@ impl Commands for CommandsService {
         let client = self.client(request.extensions());
         let v1::ApplyRequest { machine, command, numbered, idempotency_key } = request.into_inner();
         let machine: Arc<str> = machine.into();
+        let caller = client.1.clone();
         let applied = apply(client, Ok(machine.clone()), command, numbered, idempotency_key, trace).await;
         let mut answer = Response::new(applied.map_err(refused)?.into());
-        let leader = self.0.node.leader_elsewhere(&machine);
+        let leader = leader_for(&self.0.node, &caller, &machine);
         // Skip an address that is no valid header value.
         if let Some(leader) = leader.and_then(|address| address.parse().ok()) {
             answer.metadata_mut().insert(LEADER, leader);
@@ -87,7 +88,7 @@ impl Commands for CommandsService {
         &self,
         requests: Request<Streaming<v1::ApplyStreamRequest>>,
     ) -> GrpcResult<Self::ApplyStreamStream> {
-        let client = self.client(requests.extensions());
+        let (node, caller) = (self.0.node.clone(), Caller::of(requests.extensions()));
         let entries = StreamEntries::of_call();
         let mut addressee = StreamMachine::default();
         let (mut order, is_ordered) = (StreamOrder::default(), !requests.metadata().contains_key(UNORDERED));
@@ -98,14 +99,15 @@ impl Commands for CommandsService {
             let machine = addressee.follow(&request.machine);
             let leader_of = machine.as_ref().ok().filter(|_| name_leader).cloned();
             let ordered_in = machine.as_ref().ok().filter(|_| is_ordered).cloned();
-            let applying = apply(client.clone(), machine, command, numbered, idempotency_key, trace);
+            let client = (caller.through(&node), caller.clone());
+            let applying = apply(client, machine, command, numbered, idempotency_key, trace);
             let applying = order.follow(ordered_in, applying);
             (bytes, entries.follow(applying, code_of_result).map(move |applied| (id, applied, leader_of)))
         };
         let cutoff = cutoff(&self.0, requests.extensions().get());
+        let (node, caller) = (self.0.node.clone(), Caller::of(requests.extensions()));
         let answers = InFlight::new(requests.into_inner(), bounds(&self.0), cutoff, begin);
-        let node = self.0.node.clone();
-        let answer = move |(id, applied, leader_of)| apply_answer(&node, id, applied, leader_of);
+        let answer = move |(id, applied, leader_of)| apply_answer(&node, &caller, id, applied, leader_of);
         Ok(Response::new(Box::pin(answers.map_ok(answer))))
     }
 
@@ -124,7 +126,7 @@ impl Commands for CommandsService {
         &self,
         requests: Request<Streaming<v1::QueryStreamRequest>>,
     ) -> GrpcResult<Self::QueryStreamStream> {
-        let client = self.client(requests.extensions());
+        let (node, caller) = (self.0.node.clone(), Caller::of(requests.extensions()));
         let entries = StreamEntries::of_call();
         let mut addressee = StreamMachine::default();
         let request_bytes_max = self.0.limits.query_bytes_max;
@@ -133,7 +135,8 @@ impl Commands for CommandsService {
             let consistency = convert::consistency(&asked);
             let bytes = asked.request.len() + REQUEST_BYTES;
             let machine = addressee.follow(&asked.machine);
-            let asking = query(client.clone(), machine, asked.request, consistency, request_bytes_max, None);
+            let client = (caller.through(&node), caller.clone());
+            let asking = query(client, machine, asked.request, consistency, request_bytes_max, None);
             (bytes, entries.follow(asking, code_of_result).map(move |answer| (request.id, answer)))
         };
         let cutoff = cutoff(&self.0, requests.extensions().get());
@@ -150,9 +153,15 @@ pub(super) fn failure(node: &Node, error: &Error) -> v1::Failure {
     failure
 }
 
+/// The address of a machine's leader, if that is another node and the caller may know it.
+fn leader_for(node: &Node, caller: &Caller, machine: &str) -> Option<String> {
+    node.leader_elsewhere(machine).filter(|_| caller.sees_internals(node, machine))
+}
+
 /// The response to a command on a stream. It names the leader of the machine `leader_of`.
 fn apply_answer(
     node: &Node,
+    caller: &Caller,
     id: u64,
     applied: Result<(Applied, Option<String>), Error>,
     leader_of: Option<Arc<str>>,
@@ -161,7 +170,7 @@ fn apply_answer(
         Ok(applied) => apply_stream_response::Result::Applied(applied.into()),
         Err(error) => apply_stream_response::Result::Failure(failure(node, &error)),
     };
-    let leader = leader_of.and_then(|machine| node.leader_elsewhere(&machine));
+    let leader = leader_of.and_then(|machine| leader_for(node, caller, &machine));
     v1::ApplyStreamResponse { id, result: Some(result), leader }
 }
 

@@ -101,6 +101,9 @@ impl Caller {
         machine: &str,
         id: u64,
     ) -> Result<(), Error> {
+        if self.has_only_own_sessions(node, machine) {
+            return self.check_own_session(node, machine, id).await;
+        }
         if self.check(node, Right::Lease, machine).is_ok() {
             return Ok(());
         }
@@ -126,8 +129,10 @@ async fn renew(
     leases: Vec<u64>,
 ) -> Result<Vec<u64>, Error> {
     let machine = machine?;
-    caller.check_leases(&node, Right::Write, &machine, &leases).await?;
-    node.renew_leases(&machine, &leases).await
+    let node = if caller.is_stranger() { caller.through(&node) } else { node };
+    let redact = |error| caller.redact(&node, &machine, error);
+    caller.check_leases(&node, Right::Write, &machine, &leases).await.map_err(redact)?;
+    node.renew_leases(&machine, &leases).await.map_err(redact)
 }
 
 fn answer(node: &Node, id: u64, renewed: Result<Vec<u64>, Error>) -> v1::KeepAliveResponse {

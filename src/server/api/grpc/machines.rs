@@ -10,7 +10,7 @@ use crate::api::{GrpcResult, PAGE_MAX, ServiceContext, audit, page, refused};
 use crate::catalog::REPLICAS_DEFAULT;
 use crate::construct;
 use crate::error::Error;
-use crate::id::Index;
+use crate::id::{Digest, Index};
 use crate::machine::settings::Settings;
 use crate::messages::{ExternalEffects, RollbackPreview};
 use crate::node::UpgradeOptions;
@@ -38,6 +38,7 @@ impl MachinesService {
         &self,
         request: Request<v1::UpgradeMachineRequest>,
         accepts_data_loss: bool,
+        expected_module: Option<Digest>,
     ) -> GrpcResult<v1::UpgradeMachineResponse> {
         let caller = Caller::of(request.extensions());
         let v1::UpgradeMachineRequest { name, module, argument, force, keep_ms, guard_ms, guard_crashes } =
@@ -54,7 +55,7 @@ impl MachinesService {
             node.check_compatible(&name, module).await.map_err(refused)?;
             node.check_upgrade(&name, module).await.map_err(refused)?;
         }
-        let options = UpgradeOptions { keep_ms, guard_ms, guard_crashes, accepts_data_loss };
+        let options = UpgradeOptions { keep_ms, guard_ms, guard_crashes, accepts_data_loss, expected_module };
         let upgraded = node.upgrade_with(&name, module, argument, options).await.map_err(refused)?;
         let versions = node.describe_versions(&name, upgraded.index).await;
         let machine = Some(v1::Machine { versions, ..upgraded.machine.into() });
@@ -128,13 +129,15 @@ impl Machines for MachinesService {
         let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
         let v1::DescribeMachineRequest { name, local, module } = request.into_inner();
         let interface = if module.is_empty() {
-            caller.check_seen(node, &name)?;
+            caller.check_known(node, &name)?;
+            caller.through(node).count_stranger_read().map_err(refused)?;
             if local { node.interface(&name).await } else { node.confirmed_interface(&name).await }
         } else {
             caller.check(node, Right::Manage, &name)?;
             node.module_interface(crate::api::parse_digest(&module).map_err(refused)?).await
         };
-        let wit = interface.map_err(refused)?.map(|interface| interface.to_wit()).unwrap_or_default();
+        let interface = interface.map_err(|why| refused(caller.redact(node, &name, why)))?;
+        let wit = interface.map(|interface| interface.to_wit()).unwrap_or_default();
         Ok(Response::new(v1::DescribeMachineResponse { wit }))
     }
 
@@ -192,14 +195,26 @@ impl Machines for MachinesService {
         &self,
         request: Request<v1::UpgradeMachineRequest>,
     ) -> GrpcResult<v1::UpgradeMachineResponse> {
-        self.upgrade_machine(request, false).await
+        self.upgrade_machine(request, false, None).await
     }
 
     async fn upgrade_with_data_loss(
         &self,
         request: Request<v1::UpgradeMachineRequest>,
     ) -> GrpcResult<v1::UpgradeMachineResponse> {
-        self.upgrade_machine(request, true).await
+        self.upgrade_machine(request, true, None).await
+    }
+
+    async fn upgrade_from(
+        &self,
+        request: Request<v1::UpgradeFromRequest>,
+    ) -> GrpcResult<v1::UpgradeMachineResponse> {
+        let name = request.get_ref().upgrade.as_ref().map_or("", |upgrade| upgrade.name.as_str());
+        Caller::of(request.extensions()).check(&self.0.node, Right::Manage, name)?;
+        let expected = crate::api::parse_digest(&request.get_ref().expected_module).map_err(refused)?;
+        let accepts_data_loss = request.get_ref().accept_data_loss;
+        let request = request.map(|request| request.upgrade.unwrap_or_default());
+        self.upgrade_machine(request, accepts_data_loss, Some(expected)).await
     }
 
     async fn compare_tables(

@@ -17,6 +17,11 @@ pub struct NodesService(pub Arc<ServiceContext>);
 impl Nodes for NodesService {
     async fn status(&self, request: Request<v1::StatusRequest>) -> GrpcResult<v1::StatusResponse> {
         let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
+        if caller.check_colleague(node).is_err() {
+            // Clients need the version before they send an idempotency key.
+            let cluster_version = node.catalog_version().0;
+            return Ok(Response::new(v1::StatusResponse { cluster_version, ..Default::default() }));
+        }
         let not_ready = self.0.check_ready().err().map(|error| error.to_string());
         let mut status = node.status();
         // The names of machines are only for those that may use them.

@@ -22,15 +22,17 @@ impl Sessions for SessionsService {
         caller.check_session(&self.0.node, &machine)?;
         let node = caller.through(&self.0.node);
         let opened = node.open_session(&machine, Duration::from_millis(ttl_ms)).await;
-        Ok(Response::new(opened.map_err(refused)?.into()))
+        Ok(Response::new(opened.map_err(|why| refused(caller.redact(&node, &machine, why)))?.into()))
     }
 
     async fn close(&self, request: Request<v1::CloseSessionRequest>) -> GrpcResult<v1::CloseSessionResponse> {
         let caller = Caller::of(request.extensions());
         let v1::CloseSessionRequest { machine, session } = request.into_inner();
         caller.check_session(&self.0.node, &machine)?;
-        caller.check_revoke(&self.0.node, &machine, session).await.map_err(refused)?;
-        self.0.node.close_session(&machine, session).await.map_err(refused)?;
+        let node = if caller.is_stranger() { caller.through(&self.0.node) } else { self.0.node.clone() };
+        let failed = |why| refused(caller.redact(&node, &machine, why));
+        caller.check_revoke(&node, &machine, session).await.map_err(failed)?;
+        node.close_session(&machine, session).await.map_err(failed)?;
         Ok(Response::new(v1::CloseSessionResponse {}))
     }
 }

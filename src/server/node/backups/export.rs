@@ -13,6 +13,7 @@ use super::transfers::{PIECES_MAX, Pipe, interrupted};
 use super::{Backups, batch_of};
 use crate::backup::rows::{self, END_OF_ROWS};
 use crate::backup::{ExportStep, PIECE_BYTES, SMALL_STATE_BYTES_MAX};
+use crate::catalog::IssuerChange;
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index};
 use crate::machine::batch::AppliedState;
@@ -63,10 +64,20 @@ impl Backups {
             label: record.label.clone(),
             component: None,
         });
+        // `SavedRules` cannot gain a field, so the commands that restore these follow the roles.
+        let issuers = catalog.issuers.values().map(|issuer| IssuerChange::Set(issuer.as_ref().clone()));
+        let anonymous = Some(catalog.anonymous.as_ref().clone()).filter(|access| !access.role.is_empty());
+        let strangers = issuers.chain(anonymous.map(IssuerChange::SetAnonymous)).map(IssuerChange::command);
         let rules = SavedRules {
             enabled: catalog.rules.settings.enabled,
             users: catalog.rules.users.values().map(|user| user.encode_to_vec().into()).collect(),
-            roles: catalog.rules.roles.values().map(|role| role.encode_to_vec().into()).collect(),
+            roles: catalog
+                .rules
+                .roles
+                .values()
+                .map(|role| role.encode_to_vec().into())
+                .chain(strangers)
+                .collect(),
         };
         let destinations =
             catalog.destinations.values().map(|record| (record.name.clone(), record.encode_to_vec().into()));

@@ -20,7 +20,7 @@ use super::{Backups, batch_of, take_over, with_accounts};
 use crate::access::{self, Enable, GrantChange, RoleRecord, RulesChange, SECRET_BYTES};
 use crate::backup::rows::END_OF_ROWS;
 use crate::backup::{ImportStep, SeenIds};
-use crate::catalog::{Change, Destination, MachineRecord, ReplicaRecord};
+use crate::catalog::{Change, Destination, IssuerChange, MachineRecord, ReplicaRecord};
 use crate::entry::{Entry, EntryKind, GroupLog, LogWrite, Membership};
 use crate::error::Error;
 use crate::id::{ClusterVersion, Digest, GroupId, Index, Term};
@@ -417,10 +417,12 @@ impl Backups {
         self.router.command_catalog(requester, destinations::setting(destination)?.command()).await.map(drop)
     }
 
-    /// Adds users and roles. Their tokens are not valid here: backups do not contain the secret.
+    /// Adds users, roles and issuers. The users' tokens are not valid here: backups lack the secret.
     async fn import_rules(&self, requester: &Requester, rules: SavedRules) -> Result<(), Error> {
         let mut changes = Vec::new();
-        for role in rules.roles {
+        let (strangers, roles): (Vec<Bytes>, Vec<Bytes>) =
+            rules.roles.into_iter().partition(|record| IssuerChange::of_command(record).is_some());
+        for role in roles {
             let RoleRecord { name, grants } = RoleRecord::decode(role).map_err(malformed)?;
             changes.push(RulesChange::AddRole(name.clone()));
             if !grants.is_empty() {
@@ -438,6 +440,9 @@ impl Backups {
             self.router
                 .change_catalog(requester, Change::Access(access::Change { action: Some(change) }))
                 .await?;
+        }
+        for command in strangers {
+            self.router.command_catalog(requester, command).await?;
         }
         if rules.enabled {
             let secret =

@@ -2,7 +2,9 @@
 //!
 //! # Layout
 //! - `uncommitted`: finds the addresses of nodes in entries that are not committed yet
+//! - `issuers`: looks up issuers, with that of the login for development
 
+mod issuers;
 pub(in crate::node) mod uncommitted;
 
 use std::collections::BTreeSet;
@@ -20,7 +22,7 @@ use super::replica::applier::{Changed, Executor, OnChange};
 use super::replica::context::NodeContext;
 use super::replica::open::{ReplicaStart, StartupState, open_replica};
 use super::replica::raft_loop::{RaftHandle, RaftRequest};
-use crate::access::{Rules, UserRecord};
+use crate::access::{Issuer, Rules, UserRecord};
 use crate::catalog::{Catalog, CatalogGuest, FOUNDER, NodeRecord, SpareCopies};
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, GroupId, NodeId, ReplicaId};
@@ -44,6 +46,8 @@ pub(in crate::node) struct LocalCatalog {
     changed_groups: ChangedGroups,
     /// The revision of the rules for users.
     rules_changes: Arc<watch::Sender<u64>>,
+    /// The login for development, which only this node's memory has. It is off while it has no keys.
+    development: ArcSwap<Issuer>,
     /// This node's replica of the catalog's group.
     pub replica: Arc<Replica>,
 }
@@ -170,8 +174,16 @@ pub(in crate::node) fn open(
     );
     let executor = Executor::Stored(Stored::new(Box::new(CatalogGuest)));
     let replica = open_replica(context, found, replica, executor, Some(on_change));
+    let development = ArcSwap::default();
     Ok((
-        LocalCatalog { current: catalog, changes: catalog_changes, changed_groups, rules_changes, replica },
+        LocalCatalog {
+            current: catalog,
+            changes: catalog_changes,
+            changed_groups,
+            rules_changes,
+            development,
+            replica,
+        },
         foreseen,
     ))
 }

@@ -11,12 +11,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
-use reqwest::{Client, ClientBuilder, Response, StatusCode, Url, redirect};
+use reqwest::{Client, ClientBuilder, Response, StatusCode};
 
 use super::masking::{self, SECRET_BYTES_MAX};
 use super::throttle::Condition;
 use crate::catalog::Destination;
 use crate::error::Error;
+use crate::http_client::{self, is_local};
 use crate::machine::outbox::{RESPONSE_BYTES_MAX, Status};
 use crate::time::Clock;
 
@@ -49,7 +50,10 @@ pub(super) struct Clients {
 impl Clients {
     /// Creates the clients. Blocks.
     pub fn new() -> Result<Clients, Error> {
-        Ok(Clients { remote: client(Client::builder)?, local: client(|| Client::builder().no_proxy())? })
+        Ok(Clients {
+            remote: client(http_client::builder)?,
+            local: client(|| http_client::builder().no_proxy())?,
+        })
     }
 
     /// Posts `body`, with `id` as its key against duplicates.
@@ -83,9 +87,7 @@ impl Clients {
 }
 
 fn client(builder: impl Fn() -> ClientBuilder) -> Result<Client, Error> {
-    let agent = concat!("statehouse/", env!("CARGO_PKG_VERSION"));
-    let configured =
-        || builder().redirect(redirect::Policy::none()).user_agent(agent).pool_max_idle_per_host(16);
+    let configured = || builder().pool_max_idle_per_host(16);
     let built = configured().build().or_else(|why| {
         tracing::warn!(
             ?why,
@@ -94,12 +96,6 @@ fn client(builder: impl Fn() -> ClientBuilder) -> Result<Client, Error> {
         configured().tls_certs_only([]).build()
     });
     built.map_err(|why| Error::Unavailable(format!("cannot create an HTTP client for webhooks: {why}")))
-}
-
-fn is_local(url: &str) -> bool {
-    let Ok(url) = Url::parse(url) else { return false };
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    host == "localhost" || host.parse().is_ok_and(|address: std::net::IpAddr| address.is_loopback())
 }
 
 /// The value of `webhook-signature`: one signature for each secret.
@@ -164,10 +160,7 @@ fn reason_of(error: reqwest::Error, destination: &Destination) -> String {
     if error.is_timeout() {
         return format!("no complete response within {} ms", destination.timeout_ms);
     }
-    let step = if error.is_connect() { "cannot connect" } else { "the request failed" };
-    let error = error.without_url();
-    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
-    format!("{step}: {}", causes.last().map(ToString::to_string).unwrap_or_default())
+    http_client::describe(error)
 }
 
 #[cfg(test)]

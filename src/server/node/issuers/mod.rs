@@ -1,0 +1,132 @@
+//! Changes the issuers of end users, and identifies those users by their tokens.
+//!
+//! The catalog has each issuer's keys, so a node needs the provider only to learn of new ones.
+//!
+//! # Layout
+//! - `rotation`: fetches keys at intervals, and when a token names an unknown one
+
+mod rotation;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use self::rotation::Fetches;
+use super::base::Base;
+use super::health::Health;
+use super::lifecycle::Lifecycle;
+use super::local_catalog::LocalCatalog;
+use super::report::Reports;
+use super::requester::Requester;
+use super::router::Router;
+use crate::access::{self, AnonymousAccess, DEVELOPMENT_ISSUER, Issuer};
+use crate::catalog::IssuerChange;
+use crate::error::Error;
+use crate::id::ClusterVersion;
+use crate::oidc::{self, EndUser, TokenCache, UnverifiedToken};
+use crate::time::Clock;
+
+/// Changes issuers, and verifies their tokens. Each change returns the nodes that have not applied it yet.
+pub(in crate::node) struct Issuers {
+    catalog: Arc<LocalCatalog>,
+    lifecycle: Arc<Lifecycle>,
+    router: Arc<Router>,
+    health: Arc<Health>,
+    reports: Arc<Reports>,
+    clock: Clock,
+    verified: Mutex<TokenCache>,
+    /// By the name of the issuer.
+    fetches: Mutex<HashMap<String, Fetches>>,
+}
+
+impl Issuers {
+    pub fn new(base: &Base, router: &Arc<Router>, health: &Arc<Health>, reports: &Arc<Reports>) -> Issuers {
+        Issuers {
+            catalog: base.catalog.clone(),
+            lifecycle: base.lifecycle.clone(),
+            router: router.clone(),
+            health: health.clone(),
+            reports: reports.clone(),
+            clock: base.context.clock,
+            verified: Mutex::default(),
+            fetches: Mutex::default(),
+        }
+    }
+
+    /// Adds or replaces an issuer, and fetches its keys if the catalog does not have them.
+    pub async fn set(
+        &self,
+        requester: &Requester,
+        issuer: &Issuer,
+        only_new: bool,
+    ) -> Result<Vec<String>, Error> {
+        let mut issuer = issuer.settings();
+        oidc::check_issuer(&issuer).map_err(Error::Invalid)?;
+        self.router.confirm_catalog().await?;
+        let present = self.catalog.issuer(&issuer.name);
+        let keeps_keys = present.is_some_and(|present| only_new || present.has_key_source_of(&issuer));
+        if !issuer.has_fixed_keys && !keeps_keys {
+            issuer.keys = rotation::fetch(&issuer).await?;
+        }
+        self.change(requester, if only_new { IssuerChange::Add(issuer) } else { IssuerChange::Set(issuer) })
+            .await
+    }
+
+    pub async fn remove(&self, requester: &Requester, name: String) -> Result<Vec<String>, Error> {
+        oidc::check_name(&name).map_err(Error::Invalid)?;
+        self.change(requester, IssuerChange::Remove(name)).await
+    }
+
+    pub async fn set_anonymous(
+        &self,
+        requester: &Requester,
+        anonymous: AnonymousAccess,
+    ) -> Result<Vec<String>, Error> {
+        if !anonymous.role.is_empty() {
+            access::check_name("role", &anonymous.role).map_err(Error::Invalid)?;
+        }
+        oidc::check_limits(anonymous.limits.as_ref(), true).map_err(Error::Invalid)?;
+        self.change(requester, IssuerChange::SetAnonymous(anonymous)).await
+    }
+
+    async fn change(&self, requester: &Requester, change: IssuerChange) -> Result<Vec<String>, Error> {
+        self.catalog.check_version(ClusterVersion::END_USERS, "end users and anonymous callers").await?;
+        let (_, index) = self.router.command_catalog(requester, change.command()).await?;
+        self.reports.wait_catalog_applied(index).await
+    }
+
+    /// The user of a token. The error is the reason why the token is not valid.
+    pub fn verify(&self, token: &str) -> Result<Arc<EndUser>, String> {
+        let hash = blake3::hash(token.as_bytes());
+        if let Some(user) = self.cached(hash) {
+            return Ok(user);
+        }
+        let token = UnverifiedToken::parse(token)?;
+        let user = Arc::new(token.verify(self.issuer_of(&token)?, self.clock.now().wall_ms)?);
+        self.verified.lock().insert(hash, user.clone());
+        Ok(user)
+    }
+
+    /// The present issuer of a user, or the reason why the user's token is no longer valid.
+    pub fn check(&self, user: &EndUser) -> Result<Arc<Issuer>, String> {
+        let name = &user.issuer.name;
+        let present = self.catalog.issuer(name).ok_or_else(|| format!("the issuer {name:?} was removed"))?;
+        user.check(&present, self.clock.now().wall_ms)?;
+        Ok(present)
+    }
+
+    /// The user of a token that is still valid, unless its issuer has changed since the verification.
+    fn cached(&self, token: blake3::Hash) -> Option<Arc<EndUser>> {
+        let user = self.verified.lock().get(token)?;
+        Arc::ptr_eq(&self.check(&user).ok()?, &user.issuer).then_some(user)
+    }
+
+    /// The login for development is known by its key, because its address depends on the browser's.
+    fn issuer_of(&self, token: &UnverifiedToken<'_>) -> Result<Arc<Issuer>, String> {
+        match self.catalog.issuer(DEVELOPMENT_ISSUER) {
+            Some(issuer) if issuer.keys.iter().any(|key| key.id == token.key_id()) => Ok(issuer),
+            _ => token.issuer(self.catalog.load().issuers.values()),
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Looks up issuers: those of the catalog, and that of the login for development.
+
+use std::sync::Arc;
+
+use super::LocalCatalog;
+use crate::access::{DEVELOPMENT_ISSUER, Issuer, StrangerLimits};
+
+impl LocalCatalog {
+    /// Whether any token of an end user could be valid.
+    pub fn has_issuers(&self) -> bool {
+        !self.current.load().issuers.is_empty() || !self.development.load().keys.is_empty()
+    }
+
+    /// The issuer of this name. Without roles of its own, the login for development has the roles and claims
+    /// of all others.
+    pub fn issuer(&self, name: &str) -> Option<Arc<Issuer>> {
+        let catalog = self.current.load();
+        if name != DEVELOPMENT_ISSUER {
+            return catalog.issuers.get(name).cloned();
+        }
+        let development = Some(self.development.load_full()).filter(|issuer| !issuer.keys.is_empty())?;
+        if !development.roles.is_empty() || catalog.issuers.is_empty() {
+            return Some(development);
+        }
+        let mut merged = Issuer::clone(&development);
+        for issuer in catalog.issuers.values() {
+            merged.roles.extend_from_slice(&issuer.roles);
+            merged.claims.extend_from_slice(&issuer.claims);
+        }
+        Some(Arc::new(merged.settings()))
+    }
+
+    /// Changes the login for development. Open streams check their rights again.
+    pub fn change_development_issuer(&self, change: impl Fn(&mut Issuer)) {
+        self.development.rcu(|present| {
+            let mut next =
+                Issuer { name: DEVELOPMENT_ISSUER.into(), has_fixed_keys: true, ..Issuer::clone(present) };
+            change(&mut next);
+            next.settings()
+        });
+        self.rules_changes.send_modify(|_| {});
+    }
+
+    /// The limits of an issuer, or with the empty name those of anonymous callers. `None` if the issuer is
+    /// gone, or anonymous callers have no role.
+    pub fn stranger_limits(&self, issuer: &str) -> Option<StrangerLimits> {
+        if !issuer.is_empty() {
+            return Some(self.issuer(issuer)?.limits.clone().unwrap_or_default());
+        }
+        let catalog = self.current.load();
+        (!catalog.anonymous.role.is_empty()).then(|| catalog.anonymous.limits.clone().unwrap_or_default())
+    }
+}

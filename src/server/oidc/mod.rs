@@ -1,0 +1,98 @@
+//! OpenID Connect: finds the keys of providers, and verifies their tokens.
+//!
+//! Promises: the key decides the algorithm; no address or key in a token is ever used.
+//!
+//! # Layout
+//! - `discovery`: fetches a provider's keys; `keys`: reads key sets
+//! - `token`: verifies tokens; `cache`: remembers the verified ones
+
+mod cache;
+mod discovery;
+mod keys;
+#[cfg(test)]
+mod tests;
+mod token;
+
+pub(crate) use self::cache::TokenCache;
+pub(crate) use self::discovery::Discovery;
+pub use self::keys::parse_key_set;
+pub use self::token::EndUser;
+pub(crate) use self::token::{UnverifiedToken, is_foreign};
+use crate::access::{DEVELOPMENT_ISSUER, Issuer, StrangerLimits};
+
+/// Maximum length of an issuer's name.
+const NAME_BYTES_MAX: usize = 32;
+/// Maximum length of an issuer's URL.
+const URL_BYTES_MAX: usize = 1_024;
+/// Maximum number of an issuer's audiences, of its roles, and of its claims.
+const ITEMS_MAX: usize = 16;
+/// Maximum length of each of those, and of a key's id.
+const ITEM_BYTES_MAX: usize = 255;
+/// Maximum length of a value from a token or a provider in a message.
+const QUOTED_BYTES_MAX: usize = 200;
+
+/// Checks the settings of an issuer, without a request to its provider. The error names the mistake.
+pub fn check_issuer(issuer: &Issuer) -> Result<(), String> {
+    check_name(&issuer.name)?;
+    check_text("URL", &issuer.url, URL_BYTES_MAX)?;
+    for (subject, list) in [("audience", &issuer.audiences), ("role", &issuer.roles)] {
+        if list.is_empty() {
+            return Err(format!("an issuer needs at least one {subject}"));
+        }
+        check_list(subject, list)?;
+    }
+    check_list("claim", &issuer.claims)?;
+    check_limits(issuer.limits.as_ref(), false)?;
+    match (issuer.has_fixed_keys, issuer.authorities.is_empty()) {
+        (true, true) => keys::check(&issuer.keys),
+        (true, false) => Err("an issuer with fixed keys is never contacted: leave out its CA file".into()),
+        (false, _) => discovery::check(issuer),
+    }
+}
+
+/// Checks the names and values of limits.
+pub(crate) fn check_limits(limits: Option<&StrangerLimits>, is_anonymous: bool) -> Result<(), String> {
+    let mut changed = limits.into_iter().flat_map(|limits| &limits.changed);
+    changed.try_for_each(|(name, value)| StrangerLimits::default().set(name, Some(*value), is_anonymous))
+}
+
+/// Checks the form of an issuer's name.
+pub(crate) fn check_name(name: &str) -> Result<(), String> {
+    if name == "machine" || name == DEVELOPMENT_ISSUER {
+        return Err(format!(
+            "the names of users that begin with `{name}:` are reserved: give the issuer another name"
+        ));
+    }
+    let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_' | '.');
+    if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_allowed) {
+        return Ok(());
+    }
+    Err(format!(
+        "{} cannot name an issuer: use 1 to {NAME_BYTES_MAX} of a-z, 0-9, '-', '_' and '.'",
+        quoted(name)
+    ))
+}
+
+/// Checks an issuer's audiences, roles or claims.
+pub(crate) fn check_list(subject: &str, list: &[String]) -> Result<(), String> {
+    if list.len() > ITEMS_MAX {
+        return Err(format!("the issuer has {} {subject}s, the limit is {ITEMS_MAX}", list.len()));
+    }
+    list.iter().try_for_each(|item| check_text(subject, item, ITEM_BYTES_MAX))
+}
+
+fn check_text(subject: &str, text: &str, bytes_max: usize) -> Result<(), String> {
+    if (1..=bytes_max).contains(&text.len()) && text.trim() == text && !text.contains(char::is_control) {
+        return Ok(());
+    }
+    Err(format!(
+        "the {subject} {} must have 1 to {bytes_max} bytes, no control characters, and no spaces at its ends",
+        quoted(text)
+    ))
+}
+
+/// Shortens and escapes text from outside for a message.
+fn quoted(text: &str) -> String {
+    let rest = if text.len() > QUOTED_BYTES_MAX { "..." } else { "" };
+    format!("{:?}{rest}", &text[..text.floor_char_boundary(QUOTED_BYTES_MAX)])
+}
