@@ -12,6 +12,7 @@ use crate::address::host_and_port;
 use crate::api::Server;
 use crate::client::Client;
 use crate::config::{CLIENT_ADDRESS, ConfigFile, ETCD_MACHINE, EtcdListen, Listen};
+use crate::error::Error;
 use crate::service;
 
 /// The machine that is created at the start.
@@ -53,7 +54,7 @@ impl Dev {
         let mut bound = Vec::new();
         for number in 0..self.nodes {
             let listen = self.listen(number)?;
-            let server = Server::bind(&listen).await?;
+            let server = Server::bind(&listen).await?.with_dev_login(&self.data_dir);
             bound.push((server.with_http_access(http_origins, http_hosts, *http_public)?, listen));
         }
         let first = bound[0].0.addresses().client.to_string();
@@ -95,6 +96,19 @@ impl Dev {
         let config =
             lifecycle::node_config(&file, data_dir, &listen, |addresses| Ok(Client::new(addresses)?))?;
         lifecycle::start(config, server, &listen, file.limits, begins.then_some(MACHINE)).await
+    }
+}
+
+/// Gets a token of the user `dev:NAME` from the login for development.
+pub async fn token_for(client: &Client, name: &str) -> anyhow::Result<String> {
+    let user = format!("dev:{}", name.strip_prefix("dev:").unwrap_or(name));
+    match client.login(&user, "", None).await {
+        Ok(issued) => Ok(issued.token),
+        Err(Error::FailedPrecondition(_) | Error::Unauthenticated(_)) => anyhow::bail!(
+            "`--as` needs a node of `statehouse dev` or `module dev`: elsewhere, set STATEHOUSE_TOKEN to the \
+             user's token"
+        ),
+        Err(other) => Err(other.into()),
     }
 }
 
@@ -153,6 +167,7 @@ fn welcome(daemons: &[Daemon], as_json: bool) -> anyhow::Result<()> {
     output::notice(format_args!(
         "{subject}: client {client}, http {http}{served}, data {}\n\
          The console is at {console}\n\
+         Pages can log in with OpenID Connect at {console}dev-login\n\
          There is a machine called `{MACHINE}`. In another terminal, try\n{endpoints}  \
          statehouse kv put colour green\n  \
          statehouse kv get colour\n  \

@@ -2,11 +2,16 @@
 
 mod access;
 mod batch;
+mod callers;
 mod cluster;
 mod console;
+mod dev_login;
+mod http2;
+mod live;
 mod repetitions;
+mod sockets;
 mod tables;
-mod wire;
+pub mod wire;
 
 use std::io::{Read, Write};
 use std::process::Command;
@@ -27,6 +32,10 @@ const DEPOSIT: &str = r#"{"account": "A", "amount": 10}"#;
 /// Starts a node with the machine `bank`, and these lines of `[limits]`.
 fn with_bank(limits: &str) -> Node {
     Node::configured(&format!("[limits]\n{limits}\n"), &[]).with_machine("bank", &component("bank"))
+}
+
+fn bearer(token: &str) -> String {
+    format!("authorization: Bearer {token}")
 }
 
 fn post(node: &Node, path: &str, headers: &[&str], body: &str) -> Reply {
@@ -63,6 +72,9 @@ fn curl_calls_functions_and_gets_typed_answers_and_errors() {
     let transfer = &description["paths"][format!("{BANK}/transfer")];
     assert!(transfer["get"].is_null() && transfer["post"]["description"].is_string(), "{transfer}");
     assert!(transfer["post"]["responses"]["422"].to_string().contains("#/components/schemas/failure"));
+    assert!(
+        description["paths"][format!("{BANK}/-/live")]["post"].to_string().contains("schemas/LiveMessage")
+    );
 }
 
 #[test]

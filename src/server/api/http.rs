@@ -5,9 +5,10 @@
 //!
 //! # Layout
 //! - `server`: accepts connections; `connections`: their limits
-//! - `v1`: the API for machines
+//! - `v1`: the API for machines; `dev_login`: the login provider for development
 
 mod connections;
+pub mod dev_login;
 mod server;
 mod v1;
 
@@ -34,6 +35,7 @@ pub fn routes(context: Arc<ServiceContext>) -> Router {
         .route("/metrics", get(metrics))
         .route("/healthz", get(health))
         .route("/readyz", get(readiness))
+        .merge(dev_login::routes())
         .with_state(context)
 }
 

@@ -15,6 +15,7 @@
 //! - `connection`: serves gRPC on a port; `socket`: the connection of a client, with or without TLS
 //! - `transport`: workarounds for HTTP/2 and its libraries
 //! - `http`: the HTTP port, with the API for machines and the pages for metrics and health
+//! - `live`: the streams of live queries, for gRPC and HTTP
 //! - `readiness`: waits for the machine behind the etcd API
 //! - `console`: the page for browsers, and its way to the services
 //! - `etcd`: etcd's API, on a port of its own
@@ -29,6 +30,7 @@ mod etcd;
 mod grpc;
 mod http;
 mod in_flight;
+mod live;
 mod readiness;
 mod sites;
 mod socket;
@@ -36,6 +38,7 @@ mod transport;
 mod watch_set;
 
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,20 +53,27 @@ use tonic_reflection::server::{v1, v1alpha};
 
 use self::audit::AuditLog;
 use self::auth::Admitting;
+use self::auth::account::AccountService;
+use self::auth::issuers::IssuersService;
 use self::auth::passwords::Passwords;
 use self::auth::users::UsersService;
 use self::connection::Protocols;
 use self::ending::UntilStop;
 use self::grpc::health::NodeHealth;
+use self::http::dev_login::DevLogin;
 use self::sites::{SiteGuard, Sites};
 pub use self::sites::{parse_host, parse_origin};
+use crate::access::v1::account_server::AccountServer;
+use crate::access::v1::issuers_server::IssuersServer;
 use crate::backup::STEP_BYTES_MAX;
 use crate::config::{Audit, Limits, Listen};
 use crate::error::Error;
 use crate::fd_limit::ConnectionLimit;
 use crate::id::Digest;
+use crate::messages::calls::calls_server::CallsServer;
 use crate::node::Node;
 use crate::proto::convert::parse_digest;
+use crate::proto::live::v1::live_queries_server::LiveQueriesServer;
 use crate::proto::tables::tables_server::TablesServer;
 use crate::proto::v1::backups_server::BackupsServer;
 use crate::proto::v1::balancing_server::BalancingServer;
@@ -112,6 +122,7 @@ struct ServiceContext {
     limits: Limits,
     uploads: Semaphore,
     passwords: Passwords,
+    dev_login: Option<DevLogin>,
     /// Whether clients connect with TLS.
     has_tls: bool,
     /// Whether clients need a certificate.
@@ -200,6 +211,8 @@ pub struct Server {
     sites: Sites,
     /// The clients that the HTTP API serves.
     http_guard: http::ApiGuard,
+    /// The directory with the key of the login for development, if that login is on.
+    dev_login: Option<PathBuf>,
     audit: Option<Arc<AuditLog>>,
     addresses: Addresses,
 }
@@ -256,7 +269,8 @@ impl Server {
         let http = match &listen.http {
             // Those who check the health of nodes, such as Kubernetes, have no certificates.
             Some(address) => {
-                Some(Port::bind("http", address, tls, &["http/1.1"], ClientCertificate::Optional).await?)
+                let optional = ClientCertificate::Optional;
+                Some(Port::bind("http", address, tls, &["h2", "http/1.1"], optional).await?)
             }
             None => None,
         };
@@ -279,6 +293,7 @@ impl Server {
             etcd,
             sites: Sites::of_gateway(listen),
             http_guard,
+            dev_login: None,
             audit: None,
             addresses,
         })
@@ -309,6 +324,14 @@ impl Server {
         self.http_guard.sites.add(origins, hosts).map_err(Error::Invalid)?;
         self.http_guard.is_public = is_public;
         Ok(self)
+    }
+
+    /// Turns on the login for development, by which anybody on this computer can act as an end user. It keeps
+    /// its key in `directory`, which must exist when the server starts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_dev_login(self, directory: &Path) -> Server {
+        Server { dev_login: Some(directory.to_owned()), ..self }
     }
 
     /// Writes requests to an audit log.
@@ -368,11 +391,14 @@ impl Server {
         let (stop, stopping) = watch::channel(false);
         let (answers, machines_answer) = watch::channel(false);
         let ready = machines_answer.clone();
+        let start_login = |directory| DevLogin::start(&node, directory, self.http_guard.sites.clone());
+        let dev_login = self.dev_login.as_deref().map(start_login).transpose()?;
         let context = Arc::new(ServiceContext {
             node,
             limits,
             uploads: Semaphore::new(UPLOADS_MAX),
             passwords: Passwords::new(),
+            dev_login,
             has_tls: self.client.tls.is_some(),
             requires_certificates: self.client.tls.as_ref().is_some_and(|tls| tls.has_authorities()),
             audit: self.audit,
@@ -460,6 +486,7 @@ fn services(context: &Arc<ServiceContext>) -> Result<Routes, Error> {
     let commands = CommandsServer::new(grpc::commands::CommandsService(context.clone()));
     let destinations = DestinationsServer::new(grpc::destinations::DestinationsService(context.clone()));
     let leases = LeasesServer::new(grpc::leases::LeasesService(context.clone()));
+    let live = LiveQueriesServer::new(grpc::live::LiveService(context.clone()));
     let machines = MachinesServer::new(grpc::machines::MachinesService(context.clone()));
     let members = MembersServer::new(grpc::members::MembersService(context.clone()));
     let modules = ModulesServer::new(grpc::modules::ModulesService(context.clone()));
@@ -479,6 +506,7 @@ fn services(context: &Arc<ServiceContext>) -> Result<Routes, Error> {
         .add_service(backups.max_decoding_message_size(STEP_BYTES_MAX))
         .add_service(commands.max_decoding_message_size(message_bytes_max).accept_compressed(Gzip))
         .add_service(leases.max_decoding_message_size(message_bytes_max).accept_compressed(Gzip))
+        .add_service(live.max_decoding_message_size(message_bytes_max).accept_compressed(Gzip))
         .add_service(machines.max_decoding_message_size(message_bytes_max).accept_compressed(Gzip))
         .add_service(
             modules
@@ -486,6 +514,7 @@ fn services(context: &Arc<ServiceContext>) -> Result<Routes, Error> {
                 .accept_compressed(Gzip),
         )
         .add_service(balancing.accept_compressed(Gzip))
+        .add_service(CallsServer::new(grpc::calls::CallsService(context.clone())).accept_compressed(Gzip))
         .add_service(nodes.accept_compressed(Gzip))
         .add_service(members.accept_compressed(Gzip))
         .add_service(outboxes.accept_compressed(Gzip))
@@ -495,6 +524,8 @@ fn services(context: &Arc<ServiceContext>) -> Result<Routes, Error> {
         .add_service(sessions.accept_compressed(Gzip))
         .add_service(tables.max_decoding_message_size(message_bytes_max).accept_compressed(Gzip))
         .add_service(users.accept_compressed(Gzip))
+        .add_service(AccountServer::new(AccountService(context.clone())).accept_compressed(Gzip))
+        .add_service(IssuersServer::new(IssuersService(context.clone())).accept_compressed(Gzip))
         .add_service(watches.accept_compressed(Gzip))
         .add_service(UntilStop::new(reflection, context, stopped))
         .add_service(UntilStop::new(old_reflection, context, stopped))

@@ -101,7 +101,7 @@ pub fn header_text<'r>(request: &'r Parts, name: &str) -> Option<&'r str> {
 
 /// The `HOST` or `HOST:PORT` that a request is addressed to. HTTP/2 has it in the target, not in a header.
 pub fn addressee(request: &Parts) -> &str {
-    header_text(request, "host").or(request.uri.host()).unwrap_or_default()
+    header_text(request, "host").or(request.uri.authority().map(Authority::as_str)).unwrap_or_default()
 }
 
 /// Whether a request comes from a page of this port, or from no page at all.
@@ -109,16 +109,13 @@ pub fn is_same_origin(request: &Parts) -> bool {
     // The browser's own verdict also holds behind a proxy that changes `Host`.
     match (header_text(request, "sec-fetch-site"), header_text(request, "origin")) {
         (Some(site), _) => site == "same-origin",
-        (None, Some(origin)) => {
-            origin.split_once("://").is_some_and(|(_, host)| Some(host) == header_text(request, "host"))
-        }
+        (None, Some(origin)) => origin.split_once("://").is_some_and(|(_, host)| host == addressee(request)),
         (None, None) => true,
     }
 }
 
 /// Checks that a request comes from this computer and is addressed to it. The error says how it differs.
 pub fn check_local(request: &Parts, client: Option<IpAddr>) -> Result<(), String> {
-    let is_loopback = |address: IpAddr| address.to_canonical().is_loopback();
     match client {
         Some(address) if is_loopback(address) => {}
         Some(address) => return Err(format!("comes from {address}")),
@@ -132,15 +129,24 @@ pub fn check_local(request: &Parts, client: Option<IpAddr>) -> Result<(), String
     }
     // Any other name may belong to a site that has pointed it at this computer (DNS rebinding).
     let host = addressee(request);
-    let is_local = host.parse::<Authority>().is_ok_and(|authority| {
+    if is_local_host(host) { Ok(()) } else { Err(format!("is addressed to {host:?}")) }
+}
+
+/// Whether an address belongs to the loopback interface.
+pub fn is_loopback(address: IpAddr) -> bool {
+    address.to_canonical().is_loopback()
+}
+
+/// Whether `HOST` or `HOST:PORT` can only mean this computer.
+pub fn is_local_host(address: &str) -> bool {
+    address.parse::<Authority>().is_ok_and(|authority| {
         let name = authority.host();
         name.eq_ignore_ascii_case("localhost") || name.trim_matches(['[', ']']).parse().is_ok_and(is_loopback)
-    });
-    if is_local { Ok(()) } else { Err(format!("is addressed to {host:?}")) }
+    })
 }
 
 /// The origins and hosts that a port accepts. The default accepts no origin.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Sites {
     /// As [`parse_origin`] returns them.
     pub origins: Vec<String>,
@@ -177,6 +183,12 @@ impl Sites {
     /// Whether the pages of an origin may send requests.
     pub fn allows_origin(&self, origin: &HeaderValue) -> bool {
         self.origins.iter().any(|allowed| allowed == ANY || origin == allowed)
+    }
+
+    /// Like [`allows_origin`](Sites::allows_origin), but `*` stands only for the pages of this computer.
+    pub fn trusts_origin(&self, origin: &str) -> bool {
+        let is_local = origin.split_once("://").is_some_and(|(_, address)| is_local_host(address));
+        self.origins.iter().any(|allowed| if allowed == ANY { is_local } else { allowed == origin })
     }
 
     /// Whether requests may be addressed to `HOST` or `HOST:PORT`.

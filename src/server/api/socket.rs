@@ -44,6 +44,8 @@ pub enum ClientSocket {
 pub struct ClientInfo {
     /// The client's address.
     pub address: Option<IpAddr>,
+    /// Whether the client uses the HTTP port.
+    pub is_http: bool,
     wants_certificate: bool,
     certificate: Arc<SetOnce<VerifiedCertificate>>,
 }
@@ -116,11 +118,13 @@ impl ClientSocket {
         match self {
             ClientSocket::Plain(stream) => ClientInfo {
                 address: stream.peer_addr().ok().map(|address| address.ip()),
+                is_http: false,
                 wants_certificate: false,
                 certificate: Arc::default(),
             },
             ClientSocket::Secure(socket) => ClientInfo {
                 address: socket.client.map(|address| address.ip()),
+                is_http: false,
                 wants_certificate: socket.server.has_authorities(),
                 certificate: socket.certificate.clone(),
             },

@@ -3,15 +3,11 @@
 use serde_json::{Value, json};
 
 use super::wire::{Events, send};
-use super::{BANK, DEPOSIT, get, post, with_bank};
+use super::{BANK, DEPOSIT, bearer, get, post, with_bank};
 use crate::harness::process::{Node, component, json_lines, run_with};
 use crate::users::{add, enable, run_as};
 
 const EVENTS: &str = "/v1/machines/bank/-/events";
-
-fn bearer(token: &str) -> String {
-    format!("authorization: Bearer {token}")
-}
 
 #[test]
 fn without_users_only_the_own_computer_and_configured_pages_are_served() {

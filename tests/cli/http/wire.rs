@@ -123,12 +123,18 @@ impl Events {
     /// Opens a stream, and waits until it is ready.
     #[track_caller]
     pub fn open(address: &str, path: &str, headers: &[&str]) -> Events {
-        let mut connection = Connection::open(address);
-        let reply = connection.send(&format!("GET {path}"), headers, "");
-        assert_eq!((reply.ok(), &*reply.headers["content-type"]), ("", "text/event-stream"));
-        let mut events = Events { connection, unread: String::new(), id: String::new() };
+        let mut events = Events::request(address, &format!("GET {path}"), headers, "");
         assert_eq!(events.block().unwrap()["event"], "ready");
         events
+    }
+
+    /// Sends a request whose response is a stream.
+    #[track_caller]
+    pub fn request(address: &str, request: &str, headers: &[&str], body: &str) -> Events {
+        let mut connection = Connection::open(address);
+        let reply = connection.send(request, headers, body);
+        assert_eq!((reply.ok(), &*reply.headers["content-type"]), ("", "text/event-stream"));
+        Events { connection, unread: String::new(), id: String::new() }
     }
 
     /// The fields of the next block; a comment has the empty name. `None` at the end of the stream.
@@ -148,9 +154,11 @@ impl Events {
 
     /// The name and the data of the next event. Heartbeats count against the time limit.
     #[track_caller]
-    fn named(&mut self) -> (Option<String>, Value) {
+    pub fn named(&mut self) -> (Option<String>, Value) {
         let mut blocks = std::iter::from_fn(|| self.block()).take(30);
-        let mut fields = blocks.find(|fields| fields.contains_key("data")).expect("an event");
+        let is_heartbeat = |data: &String| data.ends_with(r#""answers":[]}"#);
+        let mut fields =
+            blocks.find(|fields| !fields.get("data").is_none_or(is_heartbeat)).expect("an event");
         (fields.remove("event"), serde_json::from_str(&fields["data"]).unwrap())
     }
 

@@ -1,7 +1,8 @@
 //! Limits the connections of the HTTP port.
 //!
 //! A connection is busy while it has an admitted call or an event stream of the API in progress. Only nine
-//! tenths of the connections may be busy, so at the limit there is always one to close for a new one.
+//! tenths of the connections may be busy, so at the limit there is always one to close for a new one. Live
+//! queries count as event streams, and a WebSocket remains a connection.
 //!
 //! Promises: a new connection is always served, so that neither load nor idle connections can make a health
 //! check fail; a busy connection is not closed for it; event streams leave room for calls.
@@ -62,13 +63,14 @@ impl Connections {
     }
 
     /// Runs a new connection on a task. At the limit, this closes the least recently used that is not busy.
-    pub fn add<F>(&mut self, client: ClientInfo, serve: impl FnOnce(Arc<HttpConnection>) -> F)
+    pub fn add<F>(&mut self, mut client: ClientInfo, serve: impl FnOnce(Arc<HttpConnection>) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
         if self.open.len() >= self.max {
             self.close_one();
         }
+        client.is_http = true;
         let connection = Arc::new(HttpConnection {
             client,
             clock: self.clock,
@@ -111,24 +113,24 @@ impl HttpConnection {
         self.begin(None)
     }
 
-    /// Counts an event stream, or fails with `Overloaded`.
-    pub fn begin_stream(self: &Arc<Self>) -> Result<Busy, Error> {
-        self.begin(Some(take(&self.streams, "event streams")?))
+    /// Counts an event stream, or fails with `Overloaded`. Strangers leave a tenth to the cluster's users.
+    pub fn begin_stream(self: &Arc<Self>, is_stranger: bool) -> Result<Busy, Error> {
+        let reserved = if is_stranger { self.streams.max() / 10 } else { 0 };
+        self.begin(Some(take(&self.streams, self.streams.max() - reserved, "event streams")?))
     }
 
     fn begin(self: &Arc<Self>, stream: Option<Permit>) -> Result<Busy, Error> {
-        let request = take(&self.requests, "calls and event streams")?;
+        let request = take(&self.requests, self.requests.max(), "calls and event streams")?;
         self.in_progress.fetch_add(1, Ordering::Relaxed);
         Ok(Busy { connection: self.clone(), _request: request, _stream: stream })
     }
 }
 
-fn take(limit: &Limit, subject: &str) -> Result<Permit, Error> {
-    limit.take(1).map_err(|used| {
+fn take(limit: &Limit, max: usize, subject: &str) -> Result<Permit, Error> {
+    limit.take_up_to(1, max as u64).map_err(|used| {
         Error::Overloaded(format!(
-            "the HTTP port has {used} {subject} in progress, the limit is {}: use another node, or raise \
-             `limits.http_connections_max` and the limit on open files",
-            limit.max()
+            "the HTTP port has {used} {subject} in progress, the limit is {max}: use another node, or raise \
+             `limits.http_connections_max` and the limit on open files"
         ))
     })
 }

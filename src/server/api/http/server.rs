@@ -10,7 +10,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::ConnectInfo;
-use axum::http::Request;
+use axum::http::{Request, StatusCode};
 use axum::response::Response;
 use axum::serve::Listener;
 use futures_util::FutureExt;
@@ -18,11 +18,12 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tower::ServiceExt;
 
 use super::connections::{Connections, HttpConnection};
-use super::v1::{self, ApiGuard, HttpApi};
+use super::v1::{self, ApiGuard, HttpApi, SocketUpgrade};
 use crate::api::connection::{FIRST_REQUEST_GRACE, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, close_port};
 use crate::api::socket::{ClientSocket, EXPIRY_GRACE};
 use crate::api::transport::write_coalescing::CoalescingStream;
@@ -33,23 +34,31 @@ use crate::proto::status;
 
 /// Maximum size of a request's line and headers. The library answers a larger one with the status 431.
 const HEAD_BYTES_MAX: usize = 64 << 10;
+/// Maximum number of requests in progress on a connection of HTTP/2: as many as Chromium sends.
+const HTTP2_STREAMS_MAX: u32 = 256;
+/// Requests that a client may cancel before the server has accepted them. A page that closes cancels all of
+/// its requests at once, and the library's limit of 20 would end the connection of the other tabs too.
+const EARLY_CANCELS_MAX: usize = 4 * HTTP2_STREAMS_MAX as usize;
 
 /// Everything that the requests of one connection need, behind a reference count of its own.
 struct Handler {
     api: Arc<HttpApi>,
     pages: Router,
     connection: Arc<HttpConnection>,
+    /// Set once the connection has become a WebSocket.
+    upgrade: Mutex<Option<Box<SocketUpgrade>>>,
 }
 
 /// Serves the API and `pages` until the server stops and all connections have ended.
 pub async fn serve(mut port: Port, pages: Router, guard: ApiGuard, context: Arc<ServiceContext>) {
     let mut stopping = context.stopping();
     let mut connections = Connections::new(fd_limit::for_http(context.limits.http_connections_max));
-    let api = Arc::new(HttpApi { context, guard });
+    let api = Arc::new(HttpApi::new(context, guard));
     let start = |connections: &mut Connections, stream: TcpStream| {
         let socket = ClientSocket::new(stream, port.tls.as_ref());
         connections.add(socket.client(), |connection| {
-            serve_connection(socket, Arc::new(Handler { api: api.clone(), pages: pages.clone(), connection }))
+            let (api, pages) = (api.clone(), pages.clone());
+            serve_connection(socket, Arc::new(Handler { api, pages, connection, upgrade: Mutex::default() }))
         });
     };
     loop {
@@ -65,7 +74,17 @@ pub async fn serve(mut port: Port, pages: Router, guard: ApiGuard, context: Arc<
     while connections.next_ended().await.is_some() {}
 }
 
+/// A WebSocket stays on the task of its connection, so the limit on connections and a stop apply to it.
 async fn serve_connection(socket: ClientSocket, handler: Arc<Handler>) {
+    serve_requests(socket, handler.clone()).await;
+    let Some(upgrade) = handler.upgrade.lock().take() else { return };
+    tokio::select! {
+        () = Box::pin(upgrade.serve(&handler.api, &handler.connection)) => {}
+        () = handler.connection.client.clone().certificate_expired() => {}
+    }
+}
+
+async fn serve_requests(socket: ClientSocket, handler: Arc<Handler>) {
     let stopping = handler.api.context.stopping();
     let certificate_expired = socket.client().certificate_expired();
     let call = service_fn(move |request| handler.clone().answer(request));
@@ -74,9 +93,13 @@ async fn serve_connection(socket: ClientSocket, handler: Arc<Handler>) {
     builder
         .http2()
         .timer(TokioTimer::new())
+        .max_header_list_size(HEAD_BYTES_MAX as u32)
+        .max_concurrent_streams(HTTP2_STREAMS_MAX)
+        .max_pending_accept_reset_streams(EARLY_CANCELS_MAX)
         .keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT);
-    let mut connection = pin!(builder.serve_connection(TokioIo::new(CoalescingStream::new(socket)), call));
+    let socket = TokioIo::new(CoalescingStream::new(socket));
+    let mut connection = pin!(builder.serve_connection_with_upgrades(socket, call));
     let ended = tokio::select! {
         ended = &mut connection => ended,
         () = certificate_expired => {
@@ -97,10 +120,14 @@ impl Handler {
     async fn answer(self: Arc<Self>, mut request: Request<Incoming>) -> Result<Response, Infallible> {
         self.connection.touch();
         if request.uri().path().starts_with(v1::PREFIX) {
-            return Ok(self.api.answer(&self.connection, request.map(Body::new)).await);
+            let mut response = self.api.answer(&self.connection, request.map(Body::new)).await;
+            if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+                *self.upgrade.lock() = response.extensions_mut().remove::<SocketUpgrade>().map(Box::new);
+            }
+            return Ok(response);
         }
         // A client of gRPC cannot tell a plain 404 from the page of a proxy, and would keep trying.
-        if request.uri().path().starts_with("/statehouse.v1.")
+        if request.uri().path().starts_with("/statehouse.")
             && let Some(address) = request.uri().authority()
         {
             let why =

@@ -9,8 +9,7 @@ use axum::response::Response;
 use super::input::{BodyLimit, QueryString, shown};
 use super::problem::{self, Problem};
 use super::route::{QUERY, check_method};
-use super::{Admitted, BYTES, JSON, exactly_once, response};
-use crate::access::Right;
+use super::{Admitted, BYTES, JSON, exactly_once, live, response};
 use crate::api::audit;
 use crate::api::commands::{self, trace_of};
 use crate::error::Error;
@@ -18,6 +17,7 @@ use crate::id::{Index, Revision};
 use crate::interface::{Function, FunctionKind, Interface, Type};
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::messages::Consistency;
+use crate::node::Node;
 use crate::tables::{DUPLICATE_CODE, INDEX_NOT_READY_CODE};
 
 pub static INDEX: HeaderName = HeaderName::from_static("statehouse-index");
@@ -49,11 +49,14 @@ impl Admitted<'_> {
             answer => return answer,
         };
         // Clients give up after a mismatch, so it must not come from an interface that is out of date.
-        if self.typed(machine).await.is_ok_and(|latest| !Arc::ptr_eq(&latest, &interface)) {
-            let why = format!("the machine {machine:?} is being upgraded: try again");
-            return Err(Error::Unavailable(why).into());
+        match self.typed(machine).await {
+            Ok(latest) if !Arc::ptr_eq(&latest, &interface) => {
+                let why = format!("the machine {machine:?} is being upgraded: try again");
+                Err(Error::Unavailable(why).into())
+            }
+            Err(why @ Error::LimitReached(_)) => Err(why.into()),
+            _ => Box::pin(self.reject(machine, name, mismatch)).await,
         }
-        Box::pin(self.reject(machine, name, mismatch)).await
     }
 
     /// Answers a call that does not fit the machine. It may repeat a command that did fit before a rollback
@@ -62,16 +65,20 @@ impl Admitted<'_> {
         let node = self.caller.through(&self.api.context.node);
         let (numbered, key) = exactly_once::read(self.head).unwrap_or_default();
         let may_repeat = self.head.method == Method::POST && numbered.is_some() != key.is_some();
-        if !may_repeat || self.caller.check_session(&node, machine).is_err() {
+        // Anonymous callers have keys, but no sessions.
+        let may_send = self.caller.check_session(&node, machine).is_ok()
+            || key.is_some() && self.caller.check_call(&node, machine, FunctionKind::Command, name).is_ok();
+        if !may_repeat || !may_send {
             return Err(problem);
         }
-        let _busy = self.connection.begin_call()?;
+        let _busy = self.begin_call()?;
         let doubt = match node
             .stored_outcome(machine, numbered.map(Into::into), key.unwrap_or_default())
             .await
         {
             Ok(Some((first, reason))) if key.is_none() => {
-                let response = self.outcome_response(machine, first.outcome, reason, Some(name)).await;
+                let reason = reason.filter(|_| self.caller.sees_internals(&node, machine));
+                let response = outcome_response(&node, machine, first.outcome, reason, Some(name)).await;
                 return Ok(at(first.index, first.revision, response));
             }
             // Without their types, the arguments cannot be compared with those of the first command.
@@ -84,7 +91,9 @@ impl Admitted<'_> {
             Err(why @ (Error::SessionExpired(_) | Error::NumberPassed(_) | Error::Denied(_))) => {
                 return Err(why.into());
             }
-            Err(why) => format!("It is unknown whether an earlier attempt was applied: {why}"),
+            Err(why) => {
+                format!("It is unknown whether an earlier attempt was applied: {}", self.redact(machine, why))
+            }
         };
         Err(problem.with_doubt(doubt))
     }
@@ -102,18 +111,21 @@ impl Admitted<'_> {
         let mut parameters = QueryString::of(self.head)?;
         if kind == FunctionKind::Command {
             check_method(method, "POST", "a command")?;
-            self.caller.check(node, Right::Command, machine)?;
+            self.caller.check_call(node, machine, kind, name)?;
             parameters.finish(ARGUMENTS_IN_BODY)?;
             let command = self.read_arguments(function, body, self.command_limit()).await?;
             return self.apply(machine, command, Some(name)).await;
         }
         audit::note_reading_method(QUERY);
         check_method(method, "GET, HEAD, POST", "a query")?;
-        self.caller.check(node, Right::Query, machine)?;
+        self.caller.check_call(node, machine, kind, name)?;
+        if method == Method::GET && live::is_wanted(self.head) {
+            return Box::pin(self.live_query(machine, name, parameters, body)).await;
+        }
         let consistency = take_consistency(&mut parameters)?;
         let request = if method != Method::POST {
             self.check_no_body(body, "put the arguments into the query string, or use POST").await?;
-            encode_query_string(function, parameters)?
+            encode_query_string(function, parameters.into_words()?)?
         } else {
             parameters.finish(ARGUMENTS_IN_BODY)?;
             self.read_arguments(function, body, self.query_limit()).await?
@@ -175,12 +187,13 @@ impl Admitted<'_> {
     ) -> Result<Response, Problem> {
         let (numbered, key) = exactly_once::read(self.head)?;
         let key = key.map(str::to_owned);
-        let _busy = self.connection.begin_call()?;
+        let _busy = self.begin_call()?;
         let client = (self.caller.through(&self.api.context.node), self.caller.clone());
         let trace = trace_of(&self.head.headers);
         let (applied, reason) =
             commands::apply(client, Ok(machine.into()), command, numbered, key, trace).await?;
-        let response = self.outcome_response(machine, applied.outcome, reason, function).await;
+        let response =
+            outcome_response(&self.api.context.node, machine, applied.outcome, reason, function).await;
         Ok(at(applied.index, applied.revision, response))
     }
 
@@ -191,31 +204,32 @@ impl Admitted<'_> {
         consistency: Consistency,
         function: Option<&str>,
     ) -> Result<Response, Problem> {
-        let _busy = self.connection.begin_call()?;
+        let _busy = self.begin_call()?;
         let client = (self.caller.through(&self.api.context.node), self.caller.clone());
         let (bytes_max, trace) = (self.api.context.limits.query_bytes_max, trace_of(&self.head.headers));
         let read =
             commands::query(client, Ok(machine.into()), request, Ok(consistency), bytes_max, trace).await?;
-        let response = self.outcome_response(machine, read.outcome.into(), None, function).await;
+        let response =
+            outcome_response(&self.api.context.node, machine, read.outcome.into(), None, function).await;
         Ok(at(read.index, read.revision, response))
     }
+}
 
-    /// Like [`answer`], but gives the refusals of indexes and counts their own reasons.
-    async fn outcome_response(
-        &self,
-        machine: &str,
-        outcome: Outcome,
-        reason: Option<String>,
-        function: Option<&str>,
-    ) -> Response {
-        if let (Outcome::Refused(refusal), Some(function)) = (&outcome, function)
-            && matches!(refusal.code, DUPLICATE_CODE | INDEX_NOT_READY_CODE)
-            && let Some(reason) = Box::pin(self.api.context.node.refusal_reason(machine, refusal.code)).await
-        {
-            return problem::refused_by_table(refusal, function, reason);
-        }
-        answer(outcome, reason, function)
+/// Like [`answer`], but gives the refusals of indexes and counts their own reasons.
+pub async fn outcome_response(
+    node: &Node,
+    machine: &str,
+    outcome: Outcome,
+    reason: Option<String>,
+    function: Option<&str>,
+) -> Response {
+    if let (Outcome::Refused(refusal), Some(function)) = (&outcome, function)
+        && matches!(refusal.code, DUPLICATE_CODE | INDEX_NOT_READY_CODE)
+        && let Some(reason) = Box::pin(node.refusal_reason(machine, refusal.code)).await
+    {
+        return problem::refused_by_table(refusal, function, reason);
     }
+    answer(outcome, reason, function)
 }
 
 /// Checks the arguments in a body, and returns the machine's input.
@@ -224,8 +238,7 @@ pub fn encode(function: &Function, body: &[u8]) -> Result<Bytes, Error> {
 }
 
 /// Checks the arguments in a query string, and returns the machine's input.
-fn encode_query_string(function: &Function, parameters: QueryString) -> Result<Bytes, Error> {
-    let mut words = parameters.into_words()?;
+pub fn encode_query_string(function: &Function, mut words: Vec<(String, String)>) -> Result<Bytes, Error> {
     for (name, word) in &mut words {
         let is_timestamp = function.parameter(name).is_ok_and(|parameter| match &parameter.ty {
             Type::Option(inner) => **inner == Type::Timestamp,
@@ -267,7 +280,9 @@ fn answer(outcome: Outcome, reason: Option<String>, function: Option<&str>) -> R
         Outcome::Ok(bytes) => return response(if function.is_some() { JSON } else { BYTES }, bytes),
         Outcome::Refused(refusal) => return problem::refused(&refusal, function),
         Outcome::Host(HostCode::Trapped) => failed("trapped"),
-        Outcome::Host(HostCode::Exhausted) => failed("used up its fuel"),
+        Outcome::Host(HostCode::Exhausted) => {
+            failed("used up its fuel (the machine's setting `input_fuel`) or its stack")
+        }
         Outcome::Host(HostCode::NotCreated) => Error::Unavailable("the machine is being created".into()),
         // The node has turned the codes about sessions and limits into errors.
         Outcome::Host(code) => Error::FailedPrecondition(format!("the host rejected the command: {code:?}")),

@@ -8,7 +8,6 @@
 use std::convert::Infallible;
 use std::fmt;
 use std::future::{poll_fn, ready};
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -16,16 +15,16 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use futures_util::{StreamExt, stream};
+use futures_util::{Stream, StreamExt, stream};
 use serde_json::Value;
 use tokio::time::{Interval, MissedTickBehavior};
 
 use super::input::{QueryString, shown, single_header};
 use super::problem::Problem;
-use super::{Admitted, HttpApi, explained, json_line, streamed};
+use super::{Admitted, ClientCheck, explained, json_line, stopping_error, streamed};
 use crate::api::Stopping;
-use crate::api::auth::WatchRights;
-use crate::api::http::connections::{Busy, HttpConnection};
+use crate::api::auth::{Caller, WatchRights};
+use crate::api::http::connections::Busy;
 use crate::error::Error;
 use crate::id::Revision;
 use crate::machine::event::EventKind;
@@ -76,10 +75,9 @@ impl fmt::Display for EventId {
 
 /// An open stream.
 struct EventStream {
-    api: Arc<HttpApi>,
-    connection: Arc<HttpConnection>,
-    head: Parts,
-    had_users: bool,
+    client: ClientCheck,
+    caller: Caller,
+    machine: String,
     rights: WatchRights<()>,
     watch: Watch,
     writer: EventWriter,
@@ -96,11 +94,11 @@ impl Admitted<'_> {
         self.check_no_body(body, "put `key`, `prefix` and `from` into the query string").await?;
         let mut rights = WatchRights::new(context.node.clone(), self.caller.clone());
         rights.add((), machine, &span)?;
-        let busy = self.connection.begin_stream()?;
+        let busy = self.begin_stream()?;
         let is_typed = context.node.interface(machine).await?.is_some();
         let spec = WatchSpec { from: from.map(|id| Revision(id.revision)), ..WatchSpec::of(span) };
         let watch = context.node.watch_same(machine, expected, spec).await?;
-        let machine_id = watch.machine_id().to_string();
+        let machine_id = watch.machine_id();
         let id_suffix = if context.node.has_machine_ids() { format!(".{machine_id}") } else { String::new() };
         let first = EventId::first_of(watch.first());
         let next = from.map_or(first, |from| from.max(first));
@@ -109,10 +107,9 @@ impl Admitted<'_> {
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         heartbeat.reset();
         let open = EventStream {
-            api: self.api.clone(),
-            connection: self.connection.clone(),
-            head: self.head.clone(),
-            had_users: self.had_users,
+            client: self.client_check(),
+            caller: self.caller.clone(),
+            machine: machine.to_owned(),
             rights,
             watch,
             writer: EventWriter { next, id_suffix, is_typed },
@@ -124,14 +121,22 @@ impl Admitted<'_> {
             let mut open = open?;
             Some(match open.next().await {
                 Ok(text) => (text, Some(open)),
-                Err(why) => (format!("event: problem\ndata: {}\n\n", Problem::from(why).to_json()), None),
+                Err(why) => {
+                    let why = open.caller.redact(&open.client.api.context.node, &open.machine, why);
+                    (Problem::from(why).to_event(), None)
+                }
             })
         });
-        let texts = stream::once(ready(opening)).chain(rest);
-        let mut response = streamed(EVENT_STREAM, Body::from_stream(texts.map(Ok::<_, Infallible>)));
-        response.headers_mut().insert(MACHINE_ID, machine_id.parse().expect("an id is printable ASCII"));
-        Ok(response)
+        Ok(event_stream(machine_id, stream::once(ready(opening)).chain(rest)))
     }
+}
+
+/// The response for a stream of server-sent events about a machine.
+pub fn event_stream(machine_id: MachineId, texts: impl Stream<Item = String> + Send + 'static) -> Response {
+    let mut response = streamed(EVENT_STREAM, Body::from_stream(texts.map(Ok::<_, Infallible>)));
+    let machine_id = machine_id.to_string().parse().expect("an id is printable ASCII");
+    response.headers_mut().insert(MACHINE_ID, machine_id);
+    response
 }
 
 /// The keys that a request selects, the place of its first event, and the machine that it expects.
@@ -166,13 +171,11 @@ fn selection(head: &Parts) -> Result<(KeySpan, Option<EventId>, Option<MachineId
 impl EventStream {
     /// Waits for the next part of the stream. An error ends the stream.
     async fn next(&mut self) -> Result<String, Error> {
-        let context = &self.api.context;
+        let context = &self.client.api.context;
         let text = tokio::select! {
             biased;
             ((), lost) = poll_fn(|task| self.rights.poll_lost(task)) => return Err(explained(lost)),
-            () = &mut self.stopping => {
-                return Err(Error::Unavailable("the node is stopping: continue at another node".into()));
-            }
+            () = &mut self.stopping => return Err(stopping_error()),
             _ = self.heartbeat.tick() => {
                 // A node that is cut off would send heartbeats forever, and no events.
                 context.node.check_majority()?;
@@ -184,10 +187,7 @@ impl EventStream {
                 Watched::Progress(revision) => self.writer.progress(revision),
             },
         };
-        let has_users = context.node.has_rules();
-        if std::mem::replace(&mut self.had_users, has_users) && !has_users {
-            self.api.guard.check_client(context, &self.head, &self.connection.client)?;
-        }
+        self.client.run()?;
         Ok(text)
     }
 }

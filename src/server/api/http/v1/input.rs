@@ -13,11 +13,14 @@ use axum::http::{StatusCode, header};
 
 use super::problem::Problem;
 use crate::error::Error;
+use crate::limit::{Limit, Permit};
 
 /// Time limit for receiving a body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the body of a refused request is still received.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
+/// The steps in which an incomplete body reserves memory. Smaller bodies reserve none.
+const RESERVED_BYTES: usize = 16 << 10;
 /// Maximum number of characters of a client's text in a message.
 const SHOWN_CHARS_MAX: usize = 100;
 
@@ -28,8 +31,14 @@ pub struct BodyLimit {
     pub remedy: &'static str,
 }
 
-/// Reads a whole body.
-pub async fn read_body(head: &Parts, body: &mut Body, limit: BodyLimit) -> Result<Bytes, Problem> {
+/// Reads a whole body. While it is incomplete, it counts against `memory`: with HTTP/2, the limit on
+/// connections hardly bounds the number of bodies.
+pub async fn read_body(
+    head: &Parts,
+    body: &mut Body,
+    limit: BodyLimit,
+    memory: Option<&Limit>,
+) -> Result<Bytes, Problem> {
     let BodyLimit { bytes_max, remedy } = limit;
     if let Some(coding) = head.headers.get(header::CONTENT_ENCODING).filter(|coding| *coding != "identity") {
         let coding = shown(&String::from_utf8_lossy(coding.as_bytes()));
@@ -43,23 +52,35 @@ pub async fn read_body(head: &Parts, body: &mut Body, limit: BodyLimit) -> Resul
         return Err(too_large(body.size_hint().lower().to_string()).into());
     }
     let read = async {
-        let mut bytes = Vec::new();
+        let (mut bytes, mut reserved) = (Vec::new(), Vec::new());
         while let Some(chunk) = next_chunk(body).await? {
             if (bytes.len() + chunk.len()) as u64 > bytes_max {
                 return Err(too_large(format!("at least {}", bytes.len() + chunk.len())));
             }
             // A copy, because a command in the log would keep the connection's whole buffer alive.
             bytes.extend_from_slice(&chunk);
+            while let Some(memory) = memory.filter(|_| reserved.len() < bytes.len() / RESERVED_BYTES) {
+                reserved.push(reserve(memory)?);
+            }
         }
         Ok(Bytes::from(bytes))
     };
     match tokio::time::timeout(BODY_TIMEOUT, read).await {
-        Ok(read) => Ok(read?),
+        Ok(read) => read.map_err(Problem::public),
         Err(_) => {
             let why = format!("the body did not arrive in {BODY_TIMEOUT:?}: send the request again");
-            Err(Problem::from(Error::Unavailable(why)).with_status(StatusCode::REQUEST_TIMEOUT))
+            Err(Problem::public(Error::Unavailable(why)).with_status(StatusCode::REQUEST_TIMEOUT))
         }
     }
+}
+
+fn reserve(memory: &Limit) -> Result<Permit, Error> {
+    memory.take(RESERVED_BYTES).map_err(|used| {
+        Error::Overloaded(format!(
+            "the node is receiving {used} bytes of large requests from end users, the limit is {}: try again",
+            memory.max()
+        ))
+    })
 }
 
 async fn next_chunk(body: &mut Body) -> Result<Option<Bytes>, Error> {
@@ -113,7 +134,12 @@ pub struct QueryString(Vec<(String, Vec<u8>)>);
 impl QueryString {
     /// Parses the query string of a request, in the encoding of forms.
     pub fn of(head: &Parts) -> Result<QueryString, Error> {
-        let pairs = head.uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
+        QueryString::parse(head.uri.query().unwrap_or_default())
+    }
+
+    /// Parses a query string, or the body of a form.
+    pub fn parse(text: &str) -> Result<QueryString, Error> {
+        let pairs = text.split('&').filter(|pair| !pair.is_empty());
         let decoded = pairs.map(|pair| {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             Ok((String::from_utf8_lossy(&decode(name)?).into_owned(), decode(value)?))
@@ -193,6 +219,22 @@ mod tests {
             query.into_words().unwrap(),
             [("a b".into(), "ä +&=".into()), ("flag".into(), String::new())]
         );
+    }
+
+    #[tokio::test]
+    async fn incomplete_bodies_share_their_memory_and_leave_room_for_small_ones() {
+        use futures_util::{FutureExt, StreamExt, stream};
+
+        let (head, memory) = (axum::http::Request::new(()).into_parts().0, Limit::new(2 * RESERVED_BYTES));
+        let limit = BodyLimit { bytes_max: 1 << 20, remedy: "" };
+        let read = async |mut body: Body| read_body(&head, &mut body, limit, Some(&memory)).await;
+        let stalled = stream::iter([Ok::<_, Error>(vec![0_u8; memory.max()])]).chain(stream::pending());
+        let mut stalled = Box::pin(read(Body::from_stream(stalled)));
+        assert!(stalled.as_mut().now_or_never().is_none());
+        assert_eq!(read(vec![0_u8; RESERVED_BYTES].into()).await.unwrap_err().to_json()["status"], 503);
+        assert_eq!(read("{}".into()).await.unwrap(), "{}");
+        drop(stalled);
+        assert_eq!(read(vec![0_u8; memory.max()].into()).await.unwrap().len(), memory.max());
     }
 
     #[test]

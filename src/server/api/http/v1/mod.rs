@@ -12,6 +12,8 @@
 //! - `calls`: commands and queries; `batch`: many of them in one request
 //! - `exactly_once`: the headers for keys and sessions
 //! - `resources`: logins, leases and sessions; `events`: event streams
+//! - `live`: live queries; `live_request`: reads their requests; `members`: takes a JSON object apart
+//! - `sockets`: live queries and events on a WebSocket; `websocket`: its messages and time limits
 //! - `openapi`: describes a machine; `schema`: its types as JSON Schema
 
 mod batch;
@@ -19,18 +21,23 @@ mod calls;
 mod events;
 mod exactly_once;
 mod guard;
-mod input;
+pub mod input;
+mod live;
+mod live_request;
+mod members;
 mod openapi;
 mod problem;
 mod resources;
 mod route;
 mod schema;
+mod sockets;
+mod websocket;
 
 use std::sync::Arc;
 
 use axum::body::{Body, Bytes, HttpBody};
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method, Request, header};
+use axum::http::{HeaderValue, Method, Request, StatusCode, header};
 use axum::response::Response;
 use tonic::Code;
 
@@ -38,22 +45,28 @@ pub use self::guard::ApiGuard;
 use self::input::BodyLimit;
 use self::problem::Problem;
 use self::route::{MachineAction, Route};
-use super::connections::HttpConnection;
+pub use self::sockets::SocketUpgrade;
+use super::connections::{Busy, HttpConnection};
+use crate::api::audit::AuditEntry;
 use crate::api::auth::{self, Caller, Refusal};
 use crate::api::{ServiceContext, audit};
 use crate::error::Error;
 use crate::interface::Interface;
+use crate::limit::Limit;
 
 /// The beginning of all paths of the API.
 pub const PREFIX: &str = "/v1/";
 
 const JSON: &str = "application/json";
 const BYTES: &str = "application/octet-stream";
+/// Memory for the incomplete bodies of all end users and anonymous callers.
+const STRANGERS_BODIES_BYTES_MAX: usize = 256 << 20;
 
 /// The HTTP API of a node.
 pub struct HttpApi {
     pub context: Arc<ServiceContext>,
-    pub guard: ApiGuard,
+    guard: ApiGuard,
+    strangers_bodies: Limit,
 }
 
 /// A request that was admitted.
@@ -66,7 +79,29 @@ struct Admitted<'a> {
     had_users: bool,
 }
 
+/// Repeats the guard's check for an open stream when users are disabled.
+struct ClientCheck {
+    api: Arc<HttpApi>,
+    connection: Arc<HttpConnection>,
+    head: Parts,
+    had_users: bool,
+}
+
+impl ClientCheck {
+    fn run(&mut self) -> Result<(), Error> {
+        let has_users = self.api.context.node.has_rules();
+        if std::mem::replace(&mut self.had_users, has_users) && !has_users {
+            self.api.guard.check_client(&self.api.context, &self.head, &self.connection.client)?;
+        }
+        Ok(())
+    }
+}
+
 impl HttpApi {
+    pub fn new(context: Arc<ServiceContext>, guard: ApiGuard) -> HttpApi {
+        HttpApi { context, guard, strangers_bodies: Limit::new(STRANGERS_BODIES_BYTES_MAX) }
+    }
+
     /// Answers one request.
     pub async fn answer(
         self: &Arc<Self>,
@@ -75,10 +110,15 @@ impl HttpApi {
     ) -> Response {
         let (head, mut body) = request.into_parts();
         let mut response = self.admit(connection, &head, &mut body).await.unwrap_or_else(|problem| {
-            self.context.node.count_client_error(format!("{:?}", problem.code()));
+            self.count_error(&problem);
             input::discard(body);
             problem.into_response()
         });
+        if response.status() == StatusCode::UNAUTHORIZED && head.headers.contains_key(header::AUTHORIZATION) {
+            // Libraries for OAuth renew their token after this challenge (RFC 6750, section 3.1).
+            let challenge = HeaderValue::from_static(r#"Bearer error="invalid_token""#);
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+        }
         if head.method == Method::HEAD {
             // With HTTP/2, the library would send the body.
             let length = std::mem::take(response.body_mut()).size_hint().exact();
@@ -96,6 +136,10 @@ impl HttpApi {
         response
     }
 
+    fn count_error(&self, problem: &Problem) {
+        self.context.node.count_client_error(format!("{:?}", problem.code()));
+    }
+
     async fn admit(
         self: &Arc<Self>,
         connection: &Arc<HttpConnection>,
@@ -110,14 +154,39 @@ impl HttpApi {
         self.guard.check(context, head, client)?;
         let path = route::normalize(head.uri.path());
         let route = Route::of(&head.method, &path)?;
-        let admitted = auth::admit_call(context, route.grpc_method(), &head.headers, Some(client));
-        let (caller, entry) = admitted.map_err(explained)?;
+        if let Some(switched) = sockets::accept(head, route) {
+            return switched;
+        }
+        let (caller, entry) = self.identify(connection, head, route.grpc_method()).await?;
         let request = Admitted { api: self, connection, head, caller, had_users };
         let answer = request.answer(route, body);
-        let Some(entry) = entry else { return answer.await };
-        let code = |answer: &Result<_, Problem>| answer.as_ref().map_or_else(Problem::code, |_| Code::Ok);
-        Box::pin(audit::follow(entry, answer, code)).await
+        let answer = match entry {
+            None => answer.await,
+            Some(entry) => Box::pin(audit::follow(entry, answer, code_of)).await,
+        };
+        let Route::Machine(machine, _) = route else { return answer };
+        answer.map_err(|problem| problem.redacted(|error| request.redact(machine, error)))
     }
+
+    /// Finds the caller of a request that stands for a gRPC method, and begins its entry in the audit log.
+    async fn identify(
+        &self,
+        connection: &HttpConnection,
+        head: &Parts,
+        method: &str,
+    ) -> Result<(Caller, Option<AuditEntry>), Error> {
+        auth::await_keys(&self.context.node, &head.headers).await;
+        auth::admit_call(&self.context, method, &head.headers, Some(&connection.client)).map_err(explained)
+    }
+}
+
+/// The outcome of a request, for the audit log.
+fn code_of<T>(answer: &Result<T, Problem>) -> Code {
+    answer.as_ref().map_or_else(Problem::code, |_| Code::Ok)
+}
+
+fn stopping_error() -> Error {
+    Error::Unavailable("the node is stopping: continue at another node".into())
 }
 
 /// Converts a refusal, with the remedy for clients of HTTP.
@@ -137,7 +206,11 @@ impl Admitted<'_> {
         // Rare requests are boxed, so that the futures of calls stay small.
         let Route::Machine(machine, action) = route else { return Box::pin(self.login(body)).await };
         let node = &self.api.context.node;
-        self.caller.check_seen(node, machine)?;
+        match action {
+            // The right `call` does not allow bytes.
+            MachineAction::Apply | MachineAction::Query => self.caller.check_seen(node, machine)?,
+            _ => self.caller.check_known(node, machine)?,
+        }
         match action {
             MachineAction::Post(name) | MachineAction::Get(name) => {
                 self.call_function(machine, name, body).await
@@ -146,20 +219,50 @@ impl Admitted<'_> {
             MachineAction::Query => self.query_bytes(machine, body).await,
             MachineAction::Batch => Box::pin(self.batch(machine, body)).await,
             MachineAction::Events => Box::pin(self.events(machine, body)).await,
+            MachineAction::Live => Box::pin(self.live_calls(machine, body)).await,
             MachineAction::Resource(resource) => Box::pin(self.resource(machine, resource, body)).await,
             MachineAction::Interface => {
                 Ok(response("text/plain; charset=utf-8", self.typed(machine).await?.to_wit()))
             }
             MachineAction::OpenApi => {
-                let interface = Box::pin(node.confirmed_interface(machine)).await?;
+                let interface = self.latest_interface(machine).await?;
                 Ok(response(JSON, format!("{:#}\n", openapi::describe(machine, interface.as_deref()))))
             }
         }
     }
 
+    /// Removes the details of an error that the caller may not see.
+    fn redact(&self, machine: &str, error: Error) -> Error {
+        self.caller.redact(&self.api.context.node, machine, error)
+    }
+
+    fn begin_call(&self) -> Result<Busy, Problem> {
+        self.connection.begin_call().map_err(Problem::public)
+    }
+
+    fn begin_stream(&self) -> Result<Busy, Problem> {
+        self.connection.begin_stream(self.caller.is_stranger()).map_err(Problem::public)
+    }
+
+    fn client_check(&self) -> ClientCheck {
+        ClientCheck {
+            api: self.api.clone(),
+            connection: self.connection.clone(),
+            head: self.head.clone(),
+            had_users: self.had_users,
+        }
+    }
+
+    /// The latest interface of a machine. It costs a linearizable read, so it counts as a stranger's query.
+    async fn latest_interface(&self, machine: &str) -> Result<Option<Arc<Interface>>, Error> {
+        let node = &self.api.context.node;
+        self.caller.through(node).count_stranger_read()?;
+        Box::pin(node.confirmed_interface(machine)).await
+    }
+
     /// The latest interface of a machine that must have one.
     async fn typed(&self, machine: &str) -> Result<Arc<Interface>, Error> {
-        Box::pin(self.api.context.node.confirmed_interface(machine)).await?.ok_or_else(|| {
+        self.latest_interface(machine).await?.ok_or_else(|| {
             Error::FailedPrecondition(format!(
                 "the machine {machine:?} has no types: send it bytes with POST \
                  /v1/machines/{machine}/-/apply or /v1/machines/{machine}/-/query"
@@ -184,7 +287,8 @@ impl Admitted<'_> {
     }
 
     async fn read_body(&self, body: &mut Body, limit: BodyLimit) -> Result<Bytes, Problem> {
-        let bytes = input::read_body(self.head, body, limit).await?;
+        let memory = self.caller.is_stranger().then_some(&self.api.strangers_bodies);
+        let bytes = input::read_body(self.head, body, limit, memory).await?;
         // Users may have been disabled while the body arrived.
         if self.had_users && !self.api.context.node.has_rules() {
             self.api.guard.check_client(&self.api.context, self.head, &self.connection.client)?;

@@ -6,9 +6,11 @@
 use serde_json::{Map, Value, json};
 
 use super::events::EVENT_STREAM;
+use super::live_request::ID_BYTES_MAX;
 use super::problem::PROBLEM;
 use super::schema::{Direction, Schemas, described};
 use super::{BYTES, JSON};
+use crate::api::live::CALLS_MAX;
 use crate::interface::{DefinitionKind, Field, Function, FunctionKind, Interface, Type};
 
 /// The description of a machine. Without an interface, it has the paths for bytes instead of functions.
@@ -25,6 +27,7 @@ pub fn describe(machine: &str, interface: Option<&Interface>) -> Value {
         add("-/query", bytes_item("Query", &query_parameters()));
     }
     add("-/events", events_item(interface, &mut schemas));
+    add("-/live", live_item(&mut schemas));
     let info = json!({ "title": machine, "version": "1" });
     json!({
         "openapi": "3.1.0",
@@ -190,6 +193,64 @@ fn events_item(interface: Option<&Interface>, schemas: &mut Schemas) -> Value {
             parameter("_machine", "query", "The header `Statehouse-Machine` of the resumed stream.", &text),
             parameter("Last-Event-ID", "header", "Resumes after this id, instead of `from`.", &text),
         ],
+        "responses": responses(&content, None),
+    } })
+}
+
+/// The GET of a query does not list its stream: generated clients would ask for it, or change their types.
+fn live_item(schemas: &mut Schemas) -> Value {
+    let text = |description: &str| json!({ "type": "string", "description": description });
+    let id = json!({ "type": "string", "minLength": 1, "maxLength": ID_BYTES_MAX });
+    let bytes = schemas.of(&Type::Bytes, Direction::Output);
+    let digits = schemas.of(&Type::U64, Direction::Output);
+    let call = json!({
+        "type": "object",
+        "properties": {
+            "id": id,
+            "function": text("The name of a query. A call has this or `bytes`."),
+            "arguments": { "type": "object" },
+            "bytes": bytes,
+            "hash": text("The hash of the answer that the client has. An equal answer is left out."),
+            "refresh-ms": number(),
+        },
+        "required": ["id"],
+        "additionalProperties": false,
+    });
+    let request = json!({
+        "type": "object",
+        "properties": {
+            "calls": { "type": "array", "items": call, "minItems": 1, "maxItems": CALLS_MAX },
+            "after": text("The last `position` of the stream that this one resumes."),
+            "min-index": digits,
+        },
+        "required": ["calls"],
+        "additionalProperties": false,
+    });
+    let answer = json!({
+        "type": "object",
+        "properties": {
+            "id": id, "hash": { "type": "string" }, "status": { "type": "integer" }, "bytes": bytes,
+            "body": { "description": "The query's answer if the status is 200, or else a problem." },
+        },
+        "required": ["id", "hash", "status"],
+    });
+    let data = json!({
+        "type": "object",
+        "properties": {
+            "position": { "type": "string" }, "index": digits, "revision": digits,
+            "reset": { "type": "boolean" }, "answers": { "type": "array", "items": answer },
+        },
+        "required": ["position", "index", "revision", "answers"],
+    });
+    let data = schemas.named("LiveMessage".into(), |_| data);
+    let content = json!({ EVENT_STREAM: { "schema": { "type": "string" }, "x-data": data } });
+    json!({ "post": {
+        "operationId": "LiveQueries",
+        "tags": ["live"],
+        "description": "Server-sent events with the answers of queries, whenever they change. The data of \
+            each event without a name has the schema `LiveMessage`. For a single query, send its GET with \
+            `Accept: text/event-stream`.",
+        "requestBody": { "required": true, "content": { JSON: { "schema": request } } },
         "responses": responses(&content, None),
     } })
 }

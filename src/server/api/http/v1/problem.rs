@@ -26,11 +26,19 @@ pub struct Problem {
     allowed: Option<&'static str>,
     /// Why an earlier attempt may have been applied, although the error says that this one was not.
     doubt: Option<String>,
+    /// Whether every caller may see the message.
+    is_public: bool,
 }
 
 impl From<Error> for Problem {
     fn from(error: Error) -> Problem {
-        Problem { status: http_status(&error), error, allowed: None, doubt: None }
+        Problem { status: http_status(&error), error, allowed: None, doubt: None, is_public: false }
+    }
+}
+
+impl From<Problem> for Error {
+    fn from(problem: Problem) -> Error {
+        problem.error
     }
 }
 
@@ -93,12 +101,23 @@ impl Problem {
             status: StatusCode::METHOD_NOT_ALLOWED,
             allowed: Some(allowed),
             doubt: None,
+            is_public: true,
         }
     }
 
     /// Replaces the status that the reason usually has.
     pub fn with_status(self, status: StatusCode) -> Problem {
         Problem { status, ..self }
+    }
+
+    /// The problem for a limit of this port. Every caller may see it, because it names no node or file.
+    pub fn public(error: Error) -> Problem {
+        Problem { is_public: true, ..error.into() }
+    }
+
+    /// Removes details with `redact`, which must keep the kind of the error.
+    pub fn redacted(self, redact: impl FnOnce(Error) -> Error) -> Problem {
+        if self.is_public { self } else { Problem { error: redact(self.error), ..self } }
     }
 
     /// Makes the problem say `applied: unknown`, and adds the explanation to its detail.
@@ -130,6 +149,11 @@ impl Problem {
         problem
     }
 
+    /// The server-sent event that ends a stream with this problem.
+    pub fn to_event(&self) -> String {
+        format!("event: problem\ndata: {}\n\n", self.to_json())
+    }
+
     /// The response with the problem document.
     pub fn into_response(self) -> Response {
         let mut response = response(PROBLEM, self.to_json().to_string());
@@ -155,6 +179,12 @@ fn document(status: StatusCode, reason: &str, detail: &str, retry: bool) -> Valu
         "applied": "no",
         "retry": retry,
     })
+}
+
+/// The text of the problem document in a response. It is one line.
+pub async fn document_in(response: Response) -> String {
+    let bytes = axum::body::to_bytes(response.into_body(), usize::MAX).await.expect("a problem is in memory");
+    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 /// The response for a guest's refusal. `function` is the one that was called, if the call was typed.

@@ -53,7 +53,7 @@ impl Admitted<'_> {
             }
             _ => self.read_fields(body, &[]).await.map(|_| 0)?,
         };
-        let _busy = self.connection.begin_call()?;
+        let _busy = self.begin_call()?;
         let (context, machine) = (&self.api.context, machine.to_owned());
         let (leases, sessions) = (LeasesService(context.clone()), SessionsService(context.clone()));
         match action {

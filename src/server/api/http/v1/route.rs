@@ -13,6 +13,8 @@ use crate::error::Error;
 
 /// The gRPC method of queries.
 pub const QUERY: &str = "/statehouse.v1.Commands/Query";
+/// The gRPC method of live queries.
+pub const SUBSCRIBE: &str = "/statehouse.live.v1.LiveQueries/Subscribe";
 /// Stands for the methods of a function, which depend on the machine's interface.
 const BY_FUNCTION: &str = "";
 
@@ -37,6 +39,7 @@ pub enum MachineAction<'a> {
     OpenApi,
     Interface,
     Events,
+    Live,
     Resource(ResourceAction),
 }
 
@@ -85,6 +88,7 @@ impl<'a> Route<'a> {
             MachineAction::Batch => "/statehouse.v1.Commands/ApplyStream",
             MachineAction::OpenApi | MachineAction::Interface => "/statehouse.v1.Machines/Describe",
             MachineAction::Events => "/statehouse.v1.Watches/Watch",
+            MachineAction::Live => SUBSCRIBE,
             MachineAction::Resource(ResourceAction::Grant) => "/statehouse.v1.Leases/Grant",
             MachineAction::Resource(ResourceAction::Renew(_)) => "/statehouse.v1.Leases/Renew",
             MachineAction::Resource(ResourceAction::Revoke(_)) => "/statehouse.v1.Leases/Revoke",
@@ -111,6 +115,7 @@ impl<'a> MachineAction<'a> {
                 ("batch", None, _) => ("POST", MachineAction::Batch),
                 ("interface", None, _) => ("GET, HEAD", MachineAction::Interface),
                 ("events", None, _) => ("GET, HEAD", MachineAction::Events),
+                ("live", None, _) => ("GET, POST", MachineAction::Live),
                 ("leases", None, _) => ("POST", MachineAction::Resource(ResourceAction::Grant)),
                 ("leases", Some(lease), None) => {
                     ("DELETE", MachineAction::Resource(ResourceAction::Revoke(id(lease)?)))

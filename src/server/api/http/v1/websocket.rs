@@ -1,0 +1,168 @@
+//! The messages of a WebSocket (RFC 6455), with their limits on size and time.
+//!
+//! Promises: a client that is silent, reads nothing or has vanished loses its socket; no client delays a
+//! node's stop by more than [`CLOSE_TIMEOUT`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, Bytes};
+use axum::http::Request;
+use axum::http::request::Parts;
+use axum::response::Response;
+use futures_util::{SinkExt, StreamExt};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use tokio::io::AsyncWriteExt;
+use tokio::time::{Interval, MissedTickBehavior, timeout};
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::error::CapacityError;
+use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::{self, Message};
+
+use super::live::SEND_TIMEOUT;
+use super::problem::Problem;
+use super::stopping_error;
+use crate::api::ServiceContext;
+use crate::api::connection::KEEPALIVE_INTERVAL;
+use crate::error::Error;
+
+/// Maximum size of a client's message. It is small, because it is read before its token can be checked.
+const MESSAGE_BYTES_MAX: usize = 256 << 10;
+/// The library would allocate 128 KiB for each socket.
+const READ_BUFFER_BYTES: usize = 1 << 10;
+/// Time for a client to send its first message.
+const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for a client to take the last message, and to close its end.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why a socket ends.
+pub enum SocketEnd {
+    /// The client has left, or cannot be reached.
+    Gone,
+    /// The node ends it, and the client should learn why.
+    Refused(Box<Problem>),
+}
+
+impl From<Problem> for SocketEnd {
+    fn from(problem: Problem) -> SocketEnd {
+        SocketEnd::Refused(Box::new(problem))
+    }
+}
+
+impl From<Error> for SocketEnd {
+    fn from(error: Error) -> SocketEnd {
+        Problem::from(error).into()
+    }
+}
+
+/// The response that accepts a client's handshake.
+pub fn handshake(head: &Parts) -> Result<Response, Error> {
+    create_response_with_body(&Request::from_parts(head.clone(), ()), Body::empty)
+        .map_err(|why| Error::Invalid(format!("the request cannot open a WebSocket: {why}")))
+}
+
+/// The node's end of a WebSocket.
+pub struct WebSocket {
+    stream: WebSocketStream<TokioIo<Upgraded>>,
+    context: Arc<ServiceContext>,
+    pings: Interval,
+    /// Whether the client has sent nothing since the last ping.
+    is_silent: bool,
+}
+
+impl WebSocket {
+    /// Takes a connection over after its handshake.
+    pub async fn new(connection: Upgraded, context: Arc<ServiceContext>) -> WebSocket {
+        let config = WebSocketConfig::default()
+            .read_buffer_size(READ_BUFFER_BYTES)
+            .max_message_size(Some(MESSAGE_BYTES_MAX))
+            .max_frame_size(Some(MESSAGE_BYTES_MAX));
+        let stream = WebSocketStream::from_raw_socket(TokioIo::new(connection), Role::Server, Some(config));
+        let mut pings = tokio::time::interval(KEEPALIVE_INTERVAL);
+        pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        pings.reset();
+        WebSocket { stream: stream.await, context, pings, is_silent: false }
+    }
+
+    /// Waits a limited time for the client's first message.
+    pub async fn receive_first(&mut self) -> Result<Bytes, SocketEnd> {
+        let stopping = self.context.stopping();
+        let late = || format!("the first message did not arrive in {FIRST_MESSAGE_TIMEOUT:?}: connect again");
+        tokio::select! {
+            () = stopping => Err(stopping_error().into()),
+            received = timeout(FIRST_MESSAGE_TIMEOUT, self.receive()) => {
+                received.map_err(|_| Error::Unavailable(late()))?
+            }
+        }
+    }
+
+    /// Waits for the client's next message, and exchanges pings meanwhile. Cancel safe.
+    pub async fn receive(&mut self) -> Result<Bytes, SocketEnd> {
+        loop {
+            let received = tokio::select! {
+                biased;
+                received = self.stream.next() => received,
+                _ = self.pings.tick() => {
+                    if std::mem::replace(&mut self.is_silent, true) {
+                        let why = format!("the client answered no ping for {KEEPALIVE_INTERVAL:?}: resume");
+                        return Err(Error::Unavailable(why).into());
+                    }
+                    self.write(Message::Ping(Bytes::new())).await?;
+                    continue;
+                }
+            };
+            self.is_silent = false;
+            match received {
+                Some(Ok(message @ (Message::Text(_) | Message::Binary(_)))) => return Ok(message.into_data()),
+                // Replaces the library's own reply, which would pile up if the client reads nothing.
+                Some(Ok(Message::Ping(bytes))) => self.write(Message::Pong(bytes)).await?,
+                Some(Ok(Message::Pong(_) | Message::Frame(_))) => {}
+                Some(Err(tungstenite::Error::Capacity(CapacityError::MessageTooLong { size, .. }))) => {
+                    let why = format!(
+                        "the message has at least {size} bytes, the limit is {MESSAGE_BYTES_MAX}: open \
+                         several streams"
+                    );
+                    return Err(Error::TooLarge(why).into());
+                }
+                Some(Ok(Message::Close(_)) | Err(_)) | None => return Err(SocketEnd::Gone),
+            }
+        }
+    }
+
+    /// Sends a text message, and waits until the system has taken it.
+    pub async fn send(&mut self, text: String) -> Result<(), SocketEnd> {
+        self.write(Message::text(text)).await
+    }
+
+    async fn write(&mut self, message: Message) -> Result<(), SocketEnd> {
+        let context = &self.context;
+        tokio::select! {
+            biased;
+            sent = timeout(SEND_TIMEOUT, self.stream.send(message)) => {
+                sent.ok().and_then(Result::ok).ok_or(SocketEnd::Gone)
+            }
+            // In a block, so that only a write that has to wait allocates the future.
+            () = async { context.stopping().await } => Err(stopping_error().into()),
+        }
+    }
+
+    /// Closes the socket after a `last` message.
+    pub async fn close(mut self, last: Option<String>) {
+        let closing = async {
+            let frame = CloseFrame { code: CloseCode::Normal, reason: "".into() };
+            for message in last.map(Message::text).into_iter().chain([Message::Close(Some(frame))]) {
+                // Fails if the client has closed first. Reading then sends the library's reply.
+                let _ = self.stream.send(message).await;
+            }
+            while let Some(Ok(_)) = self.stream.next().await {}
+            // With unread bytes, the system would reset the connection, and the last message could be lost.
+            self.stream.get_mut().shutdown().await?;
+            tokio::io::copy(self.stream.get_mut(), &mut tokio::io::sink()).await
+        };
+        // The connection ends either way.
+        let _ = timeout(CLOSE_TIMEOUT, closing).await;
+    }
+}
