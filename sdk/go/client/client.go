@@ -1,4 +1,5 @@
-// Package client calls a Statehouse machine over HTTP, with failover, exactly-once commands, leases and watches.
+// Package client calls a Statehouse machine over HTTP, with failover, exactly-once commands, leases, watches and
+// live queries.
 //
 // `statehouse client generate MACHINE --lang go` adds a package with the machine's types and functions:
 //
@@ -14,6 +15,7 @@ package client
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -37,6 +39,9 @@ type Config struct {
 	// Token is a user's token. With User and Password instead, the client logs in, and again when its token ends.
 	Token          string
 	User, Password string
+	// TokenFunc gets a token instead, for example from a login provider. It is called before the first request, and when
+	// a node refuses its last token. That token serves all calls, so create a client for each user.
+	TokenFunc func(context.Context) (string, error)
 	// TLS has the authorities to trust and the client's certificate. Nil uses the system's authorities.
 	TLS *tls.Config
 
@@ -46,7 +51,7 @@ type Config struct {
 	AttemptTimeout time.Duration
 	// SessionTTL is how long the session outlives its last use. The default is a minute.
 	SessionTTL time.Duration
-	// WatchSilence is how long a watch waits for a silent node. Nodes write every 5 seconds; the default is 15.
+	// WatchSilence is how long a watch or a live query waits for a silent node. The default is 15 seconds.
 	WatchSilence time.Duration
 }
 
@@ -63,6 +68,11 @@ type Client struct {
 	login   guarded[token]
 	session guarded[*session]
 	batches batches
+	feeds   feeds
+	// keysUntil is when the client next asks for a session, after one was denied. The lock of session guards it.
+	keysUntil time.Time
+	// lastIndex is the highest index of any answer.
+	lastIndex atomic.Uint64
 }
 
 // idleConnectionsMax is how many connections to a node stay open between calls.
@@ -77,6 +87,8 @@ func New(config Config) (*Client, error) {
 		return nil, errors.New("statehouse: Config.Machine is empty: give the name of the machine")
 	case config.Token != "" && config.User != "":
 		return nil, errors.New("statehouse: Config has a Token and a User: give only one")
+	case config.TokenFunc != nil && (config.Token != "" || config.User != ""):
+		return nil, errors.New("statehouse: Config has a TokenFunc, and also a Token or a User: give only one")
 	case config.Password != "" && config.User == "":
 		return nil, errors.New("statehouse: Config has a Password without a User: give both, or neither")
 	case min(config.Timeout, config.AttemptTimeout, config.SessionTTL, config.WatchSilence) < 0:
@@ -96,10 +108,18 @@ func New(config Config) (*Client, error) {
 	config.WatchSilence = cmp.Or(config.WatchSilence, 15*time.Second)
 	c := &Client{config: config, login: newGuarded[token](), session: newGuarded[*session]()}
 	c.batches.gathering = map[route]*batch{}
+	// With HTTP/2, an attempt that times out would leave the next one on the same dead connection.
+	var protocols http.Protocols
+	protocols.SetHTTP1(true)
+	secure := config.TLS.Clone()
+	if secure != nil {
+		secure.NextProtos = nil
+	}
 	c.http = &http.Client{
 		Transport: &http.Transport{
+			Protocols:           &protocols,
 			Proxy:               http.ProxyFromEnvironment,
-			TLSClientConfig:     config.TLS.Clone(),
+			TLSClientConfig:     secure,
 			TLSHandshakeTimeout: config.AttemptTimeout,
 			MaxIdleConnsPerHost: idleConnectionsMax,
 			IdleConnTimeout:     time.Minute,
@@ -129,8 +149,8 @@ func baseURL(address string, hasTLS bool) (string, error) {
 	return strings.TrimRight(full, "/"), nil
 }
 
-// Close ends the client's calls and watches, stops renewing its leases, and closes its session. A session that cannot be
-// closed expires by itself.
+// Close ends the client's calls, watches and subscriptions, stops renewing its leases, and closes its session. A session
+// that cannot be closed expires by itself.
 func (c *Client) Close() error {
 	c.cancel()
 	defer c.http.CloseIdleConnections()
@@ -242,6 +262,11 @@ func typed[A, E any](name string, arguments []wit.Argument, isCommand bool, send
 		return answer, &Error{Reason: ReasonInvalid, Detail: name + ": " + err.Error()}
 	}
 	json, err := send(request{method: http.MethodPost, path: url.PathEscape(name), body: body})
+	return decode[A, E](name, isCommand, json, err)
+}
+
+// decode converts the answer or the error of a typed call.
+func decode[A, E any](name string, isCommand bool, json []byte, err error) (answer A, _ error) {
 	var failed *Error
 	if errors.As(err, &failed) && failed.Reason == ReasonRefused && failed.Code == typedErrorCode {
 		refusal := &Refusal[E]{Err: failed}
@@ -290,7 +315,11 @@ func (c *Client) command(ctx context.Context, request request, with []CommandOpt
 	defer cancel()
 	request.path, request.isCall, request.isCommand = c.path(request.path), true, true
 	if o.key == nil {
-		return o.finish(c.sendNumbered(ctx, request))
+		answer, failed := c.sendNumbered(ctx, request)
+		if failed == nil || failed.cause != errNoSessions {
+			return o.finish(answer, failed)
+		}
+		o.key = wit.Some(rand.Text())
 	}
 	// HTTP drops spaces around a header's value, which would make different keys equal.
 	key := *o.key

@@ -22,6 +22,7 @@ const (
 	ReasonSessionExpired   = "SESSION_EXPIRED"
 	ReasonUnauthenticated  = "UNAUTHENTICATED"
 	ReasonPermissionDenied = "PERMISSION_DENIED"
+	ReasonLimitReached     = "LIMIT_REACHED"
 	ReasonUnavailable      = "UNAVAILABLE"
 	ReasonDeadlineExceeded = "DEADLINE_EXCEEDED"
 
@@ -29,6 +30,8 @@ const (
 	ReasonCanceled = "CANCELED"
 	// ReasonBadResponse means that a response does not come from a node, or does not fit the client's types.
 	ReasonBadResponse = "BAD_RESPONSE"
+	// ReasonUserChanged means that Config.TokenFunc returned a token of another user than before.
+	ReasonUserChanged = "USER_CHANGED"
 )
 
 // typedErrorCode is the code of a refusal that is a typed error.
@@ -60,6 +63,10 @@ type Error struct {
 	retry bool
 	// followsDoubt reports whether the same attempt had already sent the request once, without a node's answer.
 	followsDoubt bool
+	// lacksToken reports whether Config.TokenFunc failed within its grace.
+	lacksToken bool
+	// isRateLimit reports whether the error is a limit that passes by itself.
+	isRateLimit bool
 	// status is that of the response, or 0.
 	status int
 	// value is the JSON of a typed error.
@@ -136,7 +143,8 @@ func parseProblem(body []byte) *Error {
 		Retry                   bool
 		Code                    uint32
 		Error                   json.RawMessage
-		FirstRevision           json.Number `json:"first-revision"`
+		FirstRevision           json.Number     `json:"first-revision"`
+		RetryAfter              json.RawMessage `json:"retry-after"`
 	}
 	if json.Unmarshal(body, &problem) != nil || problem.Reason == "" || problem.Applied == "" {
 		return nil
@@ -144,7 +152,7 @@ func parseProblem(body []byte) *Error {
 	first, _ := strconv.ParseUint(problem.FirstRevision.String(), 10, 64)
 	return &Error{
 		Reason: problem.Reason, Detail: problem.Detail, MayBeApplied: problem.Applied != "no", Code: problem.Code,
-		FirstRevision: first, retry: problem.Retry, value: problem.Error,
+		FirstRevision: first, retry: problem.Retry, value: problem.Error, isRateLimit: problem.RetryAfter != nil,
 	}
 }
 

@@ -80,8 +80,8 @@ func (l *Lease) keep(renewed time.Time, ttl time.Duration) {
 func (c *Client) renew(ctx context.Context, id uint64, timeout time.Duration) *Error {
 	renewal := request{method: http.MethodPost, path: c.leasePath(id) + "/renew", field: "ttl-ms", timeout: timeout}
 	_, failed := c.attempt(ctx, renewal)
-	if failed != nil && failed.Reason == ReasonBadResponse {
-		// A proxy's page says nothing about the lease, and may be gone in time.
+	if failed != nil && (failed.Reason == ReasonBadResponse || failed.lacksToken) {
+		// A proxy's page or a failed login provider says nothing about the lease, and may be gone in time.
 		failed.retry = true
 	}
 	return failed

@@ -12,6 +12,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptrace"
+	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -76,6 +77,16 @@ func retry(ctx context.Context, attempt func(inDoubt bool) *Error) *Error {
 	return failed
 }
 
+// grace is the minute for which streams and leases outlast a failure that may be lasting. It begins with its first use.
+type grace struct{ ends time.Time }
+
+func (g *grace) lasts() bool {
+	if g.ends.IsZero() {
+		g.ends = time.Now().Add(time.Minute)
+	}
+	return time.Now().Before(g.ends)
+}
+
 // send sends a request until it has an answer.
 func (c *Client) send(ctx context.Context, request request) (answer response, failed *Error) {
 	failed = retry(ctx, func(bool) (failed *Error) {
@@ -96,12 +107,20 @@ func (c *Client) attempt(ctx context.Context, request request) (answer response,
 		defer cancel()
 		if request.isCall {
 			answer, failed = c.sendCall(ctx, route{address, token}, request)
+			c.noteIndex(answer.index)
 		} else {
 			answer, failed = c.sendAlone(ctx, route{address, token}, request)
 		}
 		return failed
 	})
 	return answer, failed
+}
+
+func (c *Client) noteIndex(text string) {
+	index, _ := strconv.ParseUint(text, 10, 64)
+	for last := c.lastIndex.Load(); last < index && !c.lastIndex.CompareAndSwap(last, index); {
+		last = c.lastIndex.Load()
+	}
 }
 
 func (c *Client) sendAlone(ctx context.Context, to route, request request) (answer response, _ *Error) {
@@ -247,33 +266,4 @@ func (c *Client) exchange(ctx context.Context, request request, arguments []wit.
 		return &Error{Reason: ReasonBadResponse, Detail: "the answer to " + request.path + ": " + err.Error()}
 	}
 	return nil
-}
-
-// token is a user's token.
-type token struct {
-	text string
-	// login counts the client's logins. It is 0 for the token of the settings.
-	login uint64
-}
-
-// token returns the token to send. It logs in if there is none yet, or only the one that a node has rejected.
-func (c *Client) token(ctx context.Context, rejected token) (valid token, failed *Error) {
-	if c.config.User == "" {
-		return token{text: c.config.Token}, nil
-	}
-	failed = c.login.with(ctx, func(current *token) *Error {
-		if current.login == rejected.login {
-			var answer struct{ Token string }
-			arguments := []wit.Argument{{Name: "user", Value: c.config.User}, {Name: "password", Value: c.config.Password}}
-			// A cluster without users refuses logins, and needs no token.
-			failed := c.exchange(ctx, request{path: loginPath, field: "token"}, arguments, &answer)
-			if failed != nil && failed.Reason != "FAILED_PRECONDITION" {
-				return failed
-			}
-			*current = token{answer.Token, current.login + 1}
-		}
-		valid = *current
-		return nil
-	})
-	return valid, failed
 }

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"strconv"
 	"sync"
@@ -12,6 +13,9 @@ import (
 
 // renewals is how often a session or lease is renewed within its time to live.
 const renewals = 3
+
+// errNoSessions means that the caller may not have a session, and that no attempt has applied the command.
+var errNoSessions = errors.New("sessions are denied")
 
 // session numbers commands, so that the machine applies each of them once.
 type session struct {
@@ -71,10 +75,16 @@ func (c *Client) sendNumbered(ctx context.Context, request request) (answer resp
 func (c *Client) currentSession(ctx context.Context) (s *session, failed *Error) {
 	failed = c.session.with(ctx, func(current **session) *Error {
 		if *current == nil || (*current).hasExpired() {
+			if time.Now().Before(c.keysUntil) {
+				return &Error{Reason: ReasonPermissionDenied, cause: errNoSessions}
+			}
 			var opened struct{ ID, Window uint64 }
 			sent := time.Now()
 			open := request{path: c.path("-/sessions"), field: "window"}
 			if failed := c.exchange(ctx, open, ttlArgument(c.config.SessionTTL), &opened); failed != nil {
+				if failed.Reason == ReasonPermissionDenied {
+					c.keysUntil, failed.cause = time.Now().Add(c.config.SessionTTL), errNoSessions
+				}
 				return failed
 			}
 			*current = &session{

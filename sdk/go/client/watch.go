@@ -1,19 +1,13 @@
 package client
 
 import (
-	"bufio"
-	"bytes"
 	"context"
 	"encoding/json"
-	"errors"
-	"fmt"
-	"io"
 	"iter"
 	"maps"
 	"net/http"
 	"net/url"
 	"strconv"
-	"strings"
 	"time"
 )
 
@@ -96,6 +90,7 @@ func (w *Watcher[E]) Next() (event Event[E], _ error) {
 		w.failed = retry(w.ctx, func(bool) (failed *Error) {
 			if w.stream == nil {
 				if failed = w.connect(w.ctx); failed != nil {
+					failed.retry = failed.retry || failed.lacksToken
 					return failed
 				}
 			}
@@ -120,38 +115,23 @@ func (w *Watcher[E]) connect(opening context.Context) *Error {
 	}
 	c := w.client
 	return c.atNode(opening, request, func(address, token string) *Error {
-		ctx, cancel := context.WithCancel(w.ctx)
-		opening, stop := context.WithTimeout(opening, c.config.AttemptTimeout)
-		defer stop()
-		defer context.AfterFunc(opening, cancel)()
-		opened, failed := c.start(ctx, address, token, request)
+		s, ready, failed := c.openStream(w.ctx, opening, route{address, token}, request)
 		if failed != nil && failed.Reason == ReasonInvalid && w.parameters.Has("_machine") {
 			// During a rolling upgrade, a node of release 0.3.0 refuses this parameter.
 			parameters := maps.Clone(w.parameters)
 			parameters.Del("_machine")
 			request.path = withParameters(c.path("-/events"), parameters)
-			opened, failed = c.start(ctx, address, token, request)
+			s, ready, failed = c.openStream(w.ctx, opening, route{address, token}, request)
 		}
 		if failed != nil {
-			cancel()
 			return failed
-		}
-		s := newStream(address, opened.Body, cancel, c.config.WatchSilence)
-		s.node = c.node.Load()
-		var ready message
-		if strings.HasPrefix(opened.Header.Get("Content-Type"), "text/event-stream") {
-			ready, failed = s.read()
-		}
-		if failed == nil && (ready.kind != "ready" || ready.id == "") {
-			failed = &Error{Reason: ReasonBadResponse, Detail: address + " did not begin a stream of events"}
-		}
-		if failed != nil {
+		} else if ready.kind != "ready" || ready.id == "" {
 			s.close()
-			return failed
+			return noStream(address)
 		}
 		w.stream, w.id = s, ready.id
-		if machine := opened.Header.Get("Statehouse-Machine"); machine != "" {
-			w.parameters.Set("_machine", machine)
+		if s.machine != "" {
+			w.parameters.Set("_machine", s.machine)
 		}
 		return nil
 	})
@@ -162,12 +142,7 @@ func (w *Watcher[E]) receive() (Event[E], *Error) {
 	for {
 		message, failed := w.stream.read()
 		if failed != nil {
-			if failed.retry && w.ctx.Err() == nil {
-				w.client.node.CompareAndSwap(w.stream.node, w.stream.node+1)
-			}
-			// The next attempt logs in again.
-			failed.retry = failed.retry || failed.Reason == ReasonUnauthenticated && w.client.config.User != ""
-			w.stream.close()
+			w.client.leave(w.ctx, w.stream, failed)
 			w.stream = nil
 			return Event[E]{}, failed
 		}
@@ -207,72 +182,4 @@ func parseEvent[E any](data []byte) (event Event[E], err error) {
 		err = unmarshal(sent.Event, &event.Value)
 	}
 	return event, err
-}
-
-// stream reads the server-sent events of one connection.
-type stream struct {
-	address string
-	// node is the client's count of failovers when the stream began.
-	node    uint64
-	body    io.ReadCloser
-	lines   *bufio.Scanner
-	cancel  context.CancelFunc
-	silence time.Duration
-}
-
-type message struct {
-	kind, id string
-	data     []byte
-}
-
-func newStream(address string, body io.ReadCloser, cancel context.CancelFunc, silence time.Duration) *stream {
-	s := &stream{address: address, body: body, cancel: cancel, silence: silence}
-	s.lines = bufio.NewScanner(s)
-	s.lines.Buffer(nil, responseBytesMax)
-	return s
-}
-
-// Read ends the connection if the node stays silent. The time that the program spends between reads does not count.
-func (s *stream) Read(to []byte) (int, error) {
-	timer := time.AfterFunc(s.silence, s.cancel)
-	count, err := s.body.Read(to)
-	if !timer.Stop() {
-		err = fmt.Errorf("silent for %v", s.silence)
-	}
-	return count, err
-}
-
-func (s *stream) close() {
-	s.cancel()
-	s.body.Close()
-}
-
-// read returns the next complete message, or the problem that ends the stream.
-func (s *stream) read() (m message, _ *Error) {
-	for len(m.data) <= responseBytesMax && s.lines.Scan() {
-		line := s.lines.Bytes()
-		name, value, _ := bytes.Cut(line, []byte(":"))
-		value = bytes.TrimPrefix(value, []byte(" "))
-		switch {
-		case string(name) == "event":
-			m.kind = string(value)
-		case string(name) == "id":
-			m.id = string(value)
-		case string(name) == "data":
-			m.data = append(append(m.data, value...), '\n')
-		case len(line) == 0 && m.kind == "problem":
-			return m, responseError(s.address, http.StatusOK, m.data)
-		case len(line) == 0 && (m.id != "" || m.data != nil):
-			return m, nil
-		}
-	}
-	err := s.lines.Err()
-	if errors.Is(err, bufio.ErrTooLong) || len(m.data) > responseBytesMax {
-		detail := fmt.Sprintf("an event of %s has more than %d bytes", s.address, responseBytesMax)
-		return m, &Error{Reason: ReasonBadResponse, Detail: detail}
-	}
-	if err == nil {
-		err = io.ErrUnexpectedEOF
-	}
-	return m, networkError(s.address, err)
 }

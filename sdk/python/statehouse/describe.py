@@ -127,7 +127,11 @@ def _define(codec: NamedCodec) -> Iterator[str]:
         keyword = "variant"
         for case in codec.by_name.values():
             value = "" if case.codec is NOTHING else f"({_spell(case.codec.wit, {})})"
-            members.append((_escape(case.name) + value, _class_docs(case.cls)))
+            about = inspect.cleandoc(_class_docs(case.cls) or "")
+            if case.attribute not in (None, "value"):
+                # WIT has no name for it. Generated clients of Python take it from this line.
+                about += f"\nThe value is `{case.attribute}`."
+            members.append((_escape(case.name) + value, about))
     elif isinstance(codec, EnumCodec) and not codec.cls:
         keyword, members = "enum", [(_escape(name), None) for name in codec.members]
     else:

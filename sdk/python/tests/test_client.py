@@ -1,5 +1,6 @@
 """The client against mock nodes that share one state and fail on request."""
 
+import base64
 import json
 import os
 import signal
@@ -17,7 +18,7 @@ from typing import Any
 import pytest
 
 from statehouse import U32, MismatchError, Refusal, UnknownCase, Variant
-from statehouse.client import CallError, Client, DuplicateError, IndexNotReadyError, TypedClient
+from statehouse.client import CallError, Client, DuplicateError, IndexNotReadyError, TypedClient, threads
 
 Fault = Callable[["Handler"], None]
 RENEWED = {"ttl-ms": "1000"}
@@ -402,7 +403,7 @@ def test_a_password_does_no_harm_in_a_cluster_without_users(cluster: Cluster) ->
         assert counter.add(1) == 1
 
 
-def test_tls_needs_a_trusted_certificate(cluster: Cluster, tmp_path: Path) -> None:
+def start_with_tls(cluster: Cluster, tmp_path: Path) -> str:
     create = (
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key -out certificate "
         "-subj /CN=test -addext subjectAltName=IP:127.0.0.1"
@@ -410,7 +411,11 @@ def test_tls_needs_a_trusted_certificate(cluster: Cluster, tmp_path: Path) -> No
     subprocess.run(create.split(), cwd=tmp_path, check=True, capture_output=True)
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(tmp_path / "certificate", tmp_path / "key")
-    url = cluster.start(server)
+    return cluster.start(server)
+
+
+def test_tls_needs_a_trusted_certificate(cluster: Cluster, tmp_path: Path) -> None:
+    url = start_with_tls(cluster, tmp_path)
     with Counter(url, tls=ssl.create_default_context(cafile=tmp_path / "certificate")) as counter:
         assert [counter.add(1), counter.add(1)] == [1, 2]
     assert len(cluster.connections) == 1
@@ -516,7 +521,7 @@ def test_a_proxys_page_neither_grants_nor_revokes_a_lease(cluster: Cluster, coun
 
 def test_a_proxys_page_neither_renews_nor_ends_a_lease(cluster: Cluster, counter: Counter) -> None:
     cluster.faults["renew"] = [page(200), page(405)]
-    counter.lease(600)._renew(time.monotonic() + 60, 60)
+    threads.run(counter.lease(600)._keeper._renew(time.monotonic() + 60, 60))
     assert len(cluster.sent("renew")) == 3
 
 
@@ -600,3 +605,28 @@ def test_a_regenerated_client_warns_of_such_a_call(cluster: Cluster, monkeypatch
     with pytest.warns(RuntimeWarning, match="close_"):
         doors.close()
     assert cluster.leases == set()
+
+
+def test_a_caller_without_sessions_gets_a_key_for_each_command(cluster: Cluster, counter: Counter) -> None:
+    cluster.faults = {"sessions": [fail("PERMISSION_DENIED")], "add": [lose_answer]}
+    assert [counter.add(1), counter.add(1), len(cluster.sent("sessions"))] == [1, 2, 1]
+
+
+@pytest.mark.parametrize("is_of_cluster", [False, True])
+def test_a_token_function_is_asked_after_each_refusal_and_must_keep_its_user(
+    cluster: Cluster, is_of_cluster: bool
+) -> None:
+    def token(user: bytes, number: int) -> str:
+        claims = base64.urlsafe_b64encode(b'{"iss":"i","sub":"%s","exp":%d}' % (user, number)).decode()
+        return f"statehouse-{number:064}0a03{user.hex()}10{number:02}" if is_of_cluster else f"a.{claims}.c"
+
+    tokens = [token(b"ann", 1), token(b"ann", 2), token(b"bob", 3)]
+    with Counter(cluster.urls, token=tokens[::-1].pop) as counter:
+        for cluster.token in (tokens[0], tokens[0], tokens[1]):
+            counter.add(1)
+        cluster.token, cluster.faults["add"] = tokens[2], [lose_answer]
+        with pytest.raises(CallError, match=r"USER_CHANGED.*may have been applied"):
+            counter.add(1)
+        with pytest.raises(CallError, match="the token function failed: IndexError"):
+            counter.add(1)
+    assert cluster.total == 3

@@ -32,7 +32,7 @@ macro_rules! bindings {
     };
 }
 
-bindings!("events", "identity", "leases", "log", "messages");
+bindings!("events", "identity", "leases", "log", "messages", "profile");
 
 /// The other files of a typed project. The names of all bindings end in `_wasm`, so that `go test ./...` and
 /// `go vet ./...` leave them out.
@@ -87,12 +87,14 @@ pub(super) const PROJECT: &[File] = files! {
     "statehouse/guest/migration.go" <- "sdk-go/guest/migration.go",
     "statehouse/guest/operator.go" <- "sdk-go/guest/operator.go",
     "statehouse/guest/outbox.go" <- "sdk-go/guest/outbox.go",
+    "statehouse/guest/profile.go" <- "sdk-go/guest/profile.go",
     "statehouse/guest/refusals.go" <- "sdk-go/guest/refusals.go",
     "statehouse/guest/schema.go" <- "sdk-go/guest/schema.go",
     "statehouse/guest/store.go" <- "sdk-go/guest/store.go",
     "statehouse/guest/sweep.go" <- "sdk-go/guest/sweep.go",
     "statehouse/guest/table.go" <- "sdk-go/guest/table.go",
     "statehouse/guest/versions.go" <- "sdk-go/guest/versions.go",
+    "statehouse/guest/guesttest/caller.go" <- "sdk-go/guest/guesttest/caller.go",
     "statehouse/guest/guesttest/globals.go" <- "sdk-go/guest/guesttest/globals.go",
     "statehouse/guest/guesttest/guesttest.go" <- "sdk-go/guest/guesttest/guesttest.go",
     "statehouse/guest/guesttest/migration.go" <- "sdk-go/guest/guesttest/migration.go",
@@ -113,9 +115,13 @@ const CLIENT: &[File] = files! {
     "client/batch.go" <- "sdk-go/client/batch.go",
     "client/client.go" <- "sdk-go/client/client.go",
     "client/error.go" <- "sdk-go/client/error.go",
+    "client/feed.go" <- "sdk-go/client/feed.go",
     "client/lease.go" <- "sdk-go/client/lease.go",
+    "client/live.go" <- "sdk-go/client/live.go",
     "client/request.go" <- "sdk-go/client/request.go",
     "client/session.go" <- "sdk-go/client/session.go",
+    "client/stream.go" <- "sdk-go/client/stream.go",
+    "client/token.go" <- "sdk-go/client/token.go",
     "client/watch.go" <- "sdk-go/client/watch.go",
 };
 
@@ -170,6 +176,7 @@ fn source(interface: &Interface, machine: &str, package: &str) -> String {
          options client.WatchOptions) (*client.Watcher[{event}], error) {{\n\treturn \
          client.Watch[{event}](ctx, c.Client, options)\n}}\n"
     );
+    body += &writer.live(&methods.take("Live".into()), &interface.queries);
     body += &writer.tuple_definitions();
     let uses =
         |text: &str| body.lines().any(|line| !line.trim_start().starts_with("//") && line.contains(text));
@@ -326,8 +333,35 @@ impl<'a> GoWriter<'a> {
         self.tuples.iter().map(definition).collect()
     }
 
-    /// Writes a method of the client. `kind` is `Command` or `Query`.
-    fn method(&mut self, kind: &str, name: &str, function: &Function) -> String {
+    /// Writes the type with the live queries, and the client's method `accessor`, which returns it. Both take
+    /// their names last, so that no type or function of a machine is renamed.
+    fn live(&mut self, accessor: &str, queries: &[Function]) -> String {
+        let live = self.scope.take("Live".into());
+        let mut text = format!(
+            "\n// {live} subscribes to the machine's queries.\ntype {live} struct {{\n\tclient.Live\n}}\n\n\
+             // {accessor} returns the client's live queries.\nfunc (c *Client) {accessor}() {live} {{\n\
+             \treturn {live}{{c.Client.Live()}}\n}}\n"
+        );
+        let mut methods = Identifiers::without(&format!("{METHODS} Live CaughtUp"));
+        for query in queries {
+            let name = methods.take(exported(&query.name));
+            let (parameters, arguments) = self.parameters(query);
+            let answer = self.ty_or_none(query.answer.as_ref());
+            let error = self.ty_or_none(query.error.as_ref());
+            let about =
+                comment("", &format!("{name} subscribes to the query {}. {}", query.name, query.docs));
+            text += &format!(
+                "\n{about}func (c {live}) {name}(ctx context.Context, {parameters}with ...client.LiveOption) \
+                 *client.Subscription[{answer}] {{\n\t{arguments}\n\treturn client.Subscribe[{answer}, \
+                 {error}](ctx, c.Live, {:?}, arguments, with...)\n}}\n",
+                query.name
+            );
+        }
+        text
+    }
+
+    /// Returns the declarations of a function's parameters, and the statement that lists their values.
+    fn parameters(&mut self, function: &Function) -> (String, String) {
         let mut locals = Identifiers::without(&format!("{KEYWORDS} {LOCALS}"));
         let (mut parameters, mut arguments) = (String::new(), Vec::new());
         for parameter in &function.parameters {
@@ -335,6 +369,12 @@ impl<'a> GoWriter<'a> {
             parameters += &format!("{local} {}, ", self.ty(&parameter.ty));
             arguments.push(format!("{{Name: {:?}, Value: {local}}}", parameter.name));
         }
+        (parameters, format!("arguments := []wit.Argument{{{}}}", arguments.join(", ")))
+    }
+
+    /// Writes a method of the client. `kind` is `Command` or `Query`.
+    fn method(&mut self, kind: &str, name: &str, function: &Function) -> String {
+        let (parameters, arguments) = self.parameters(function);
         let answer = self.ty_or_none(function.answer.as_ref());
         let error = self.ty_or_none(function.error.as_ref());
         let call = format!(
@@ -352,8 +392,7 @@ impl<'a> GoWriter<'a> {
         }
         format!(
             "\n{about}func (c *Client) {name}(ctx context.Context, {parameters}with ...client.{kind}Option) \
-             {results} {{\n\targuments := []wit.Argument{{{}}}\n\t{end}\n}}\n",
-            arguments.join(", ")
+             {results} {{\n\t{arguments}\n\t{end}\n}}\n"
         )
     }
 }
@@ -478,6 +517,14 @@ mod tests {
             "type Client_ struct {\n\tA1  uint8 `wit:\"a1\"`\n\tA1_ uint8 `wit:\"a-1\"`\n}",
             "Close_(ctx context.Context, type_ Client_, ctx_ uint8, userID uint8, with",
         ] {
+            assert!(text.contains(part), "{text}");
+        }
+    }
+
+    #[test]
+    fn live_queries_rename_nothing() {
+        let text = generated("package a:b; interface queries { live: func() -> u8; }");
+        for part in ["(c *Client) Live(ctx", "(c *Client) Live_() Live {", "(c Live) Live_(ctx"] {
             assert!(text.contains(part), "{text}");
         }
     }

@@ -11,10 +11,12 @@ class Canned(a.Awkward):
     answer = b"null"
     refusal: bytes | None = None
 
-    def _send_command(self, request: Request, idempotency_key: str | None, timeout: float | None) -> bytes:
-        return self._send_query(request, timeout)
+    async def _send_command(
+        self, request: Request, idempotency_key: str | None, timeout: float | None
+    ) -> bytes:
+        return await self._send_query(request, timeout)
 
-    def _send_query(self, request: Request, timeout: float | None) -> bytes:
+    async def _send_query(self, request: Request, timeout: float | None) -> bytes:
         self.sent = request.path.rpartition("/")[2], json.loads(request.body or b"")
         if self.refusal:
             raise a.CallError("REFUSED", "", body=b'{"error":%s}' % self.refusal)
@@ -46,3 +48,10 @@ with pytest.raises(TypeError, match=r"client\.watch_"):
     client.watch()
 with pytest.raises(TypeError, match="`consistency_`"):
     client.watch_(consistency="local")
+
+client.answer, client.refusal = b"7", None
+assert client.live(refresh_seconds=1) == 7
+assert isinstance(client.live_, a.AwkwardLive) and isinstance(
+    a.AsyncAwkwardClient().live_, a.AsyncAwkwardClientLive
+)
+assert a.EventA(record).entry == record

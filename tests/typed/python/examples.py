@@ -45,7 +45,7 @@ def apply(function: str, arguments: bytes) -> bytes:
     return answer
 
 
-def send_command(request: Any, *_: object) -> bytes:
+async def send_command(request: Any, *_: object) -> bytes:
     sent.append(request.body)
     return apply(request.path.rpartition("/")[2], request.body)
 

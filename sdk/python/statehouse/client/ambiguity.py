@@ -62,7 +62,7 @@ def _guard_member(own: Method, method: Method) -> Method:
             _report(
                 self,
                 f"`{own.__name__}` is also a function of the machine: call `client.{method.__name__}(...)` "
-                f"for that, or `TypedClient.{own.__name__}(client, ...)` for the client's own method",
+                f"for that, or `{own.__qualname__}(client, ...)` for the client's own method",
             )
         return own(self, *args, **kwargs)
 

@@ -7,13 +7,13 @@ passed on as it arrives.
 import copy
 import http.client
 import json
-import queue
 import threading
 import time
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
+from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import Any
 
+from .runtime import Semaphore
 from .transport import RESPONSE_BYTES_MAX, Call, Node, Request, Response, Transport, problem_of
 
 ALONE_MAX = 4
@@ -22,7 +22,6 @@ CALLS_MAX = 256
 """The nodes' limit."""
 BODY_BYTES_MAX = 8 << 10
 """Larger calls are sent alone, so that a batch stays below the nodes' limit of 4 MiB."""
-PAUSE_SECONDS = 0.0002
 PAUSES_MAX = 20
 """A batch leaves after the first pause in which it has not grown, or after this many."""
 
@@ -37,8 +36,13 @@ class _Member:
     encoded: bytes
     deadline: float
     call: Call
-    result: "queue.SimpleQueue[Response | Exception | None]" = field(default_factory=queue.SimpleQueue)
+    ended: Semaphore
+    result: Response | Exception | None = None
     """`None` if the call is to be sent alone."""
+
+    def end(self, result: Response | Exception | None) -> None:
+        self.result = result
+        self.ended.release()
 
 
 class Batches:
@@ -46,6 +50,7 @@ class Batches:
 
     def __init__(self, transport: Transport, path: str) -> None:
         self._transport = transport
+        self._runtime = transport.runtime
         self._path = path
         self._lock = threading.Lock()
         self._in_flight = 0
@@ -53,21 +58,23 @@ class Batches:
         self._was_shared = False
         self._gathering: dict[_Route, list[_Member]] = {}
 
-    def attempt(self, request: Request, call: Call) -> Response:
+    async def attempt(self, request: Request, call: Call) -> Response:
         """Sends a call to one node, in a batch or alone."""
 
-        def send(node: Node, token: str | None, deadline: float) -> Response:
-            joins = is_busy and len(request.body or b"") <= BODY_BYTES_MAX
-            response = (
-                self._join((node, token), _Member(self._encode(request), deadline, call)) if joins else None
-            )
-            return response or node.send(request, token, deadline).checked().answer()
+        async def send(node: Node, token: str | None, deadline: float) -> Response:
+            if is_busy and len(request.body or b"") <= BODY_BYTES_MAX:
+                member = _Member(self._encode(request), deadline, call, self._runtime.semaphore(0))
+                if response := await self._join((node, token), member):
+                    return response
+            exchange = await node.send(request, token, deadline)
+            await exchange.checked()
+            return await exchange.answer()
 
         with self._lock:
             self._in_flight += 1
             is_busy = self._in_flight > ALONE_MAX or self._was_shared
         try:
-            return self._transport.attempt_with(call, send)
+            return await self._transport.attempt_with(call, send)
         finally:
             with self._lock:
                 self._in_flight -= 1
@@ -80,7 +87,7 @@ class Batches:
                 line[name] = value.decode() if isinstance(value, bytes) else value
         return b"%s\n%s" % (json.dumps(line).encode(), body)
 
-    def _join(self, route: _Route, member: _Member) -> Response | None:
+    async def _join(self, route: _Route, member: _Member) -> Response | None:
         with self._lock:
             members = self._gathering.setdefault(route, [])
             members.append(member)
@@ -89,29 +96,30 @@ class Batches:
                 del self._gathering[route]
         try:
             if is_first:
-                self._start(route, members)
-            result = member.result.get(timeout=max(0, member.deadline - time.monotonic()))
-        except BaseException as error:
+                await self._start(route, members)
+            if not await member.ended.acquire(member.deadline - time.monotonic()):
+                raise TimeoutError("timed out")
+        except BaseException:
             with self._lock:
                 if member in members:
                     members.remove(member)
-            raise TimeoutError("timed out") if isinstance(error, queue.Empty) else error from None
-        if isinstance(result, Exception):
-            raise result
-        return result
+            raise
+        if isinstance(member.result, Exception):
+            raise member.result
+        return member.result
 
-    def _start(self, route: _Route, members: list[_Member]) -> None:
+    async def _start(self, route: _Route, members: list[_Member]) -> None:
         try:
-            threading.Thread(target=self._flush, args=(route, members), name="batch", daemon=True).start()
+            self._runtime.spawn("batch", lambda: self._flush(route, members))
         except RuntimeError:
             # The process can start no more threads, or is exiting.
-            self._flush(route, members)
+            await self._flush(route, members)
 
-    def _flush(self, route: _Route, gathered: list[_Member]) -> None:
-        # Only one thread runs at a time, so those that are ready need a while to make their calls.
+    async def _flush(self, route: _Route, gathered: list[_Member]) -> None:
+        # Only one thread or task runs at a time, so those that are ready need a while to make their calls.
         for _ in range(PAUSES_MAX):
             count = len(gathered)
-            time.sleep(PAUSE_SECONDS)
+            await self._runtime.pause()
             if len(gathered) == count:
                 break
         with self._lock:
@@ -123,31 +131,36 @@ class Batches:
         failure = None
         try:
             if len(unanswered) > 1:
-                self._exchange(route, unanswered)
+                await self._exchange(route, unanswered)
         except Exception as error:
             failure = error
         for member in unanswered.values():
             # Callers change their errors.
-            member.result.put(copy.copy(failure))
+            member.end(copy.copy(failure))
 
-    def _exchange(self, route: _Route, unanswered: dict[int, _Member]) -> None:
+    async def _exchange(self, route: _Route, unanswered: dict[int, _Member]) -> None:
         """Sends a batch, and removes each member that it has answered."""
         (node, token), members = route, unanswered.values()
         body = b"".join(member.encoded for member in members)
         request = Request("POST", f"{self._path}/-/batch", body, {"Content-Type": "application/octet-stream"})
-        exchange = node.send(request, token, max(member.deadline for member in members))
-        if 300 <= exchange.response.status < 500:
+        exchange = await node.send(request, token, max(member.deadline for member in members))
+        if 300 <= exchange.head.status < 500:
             # A proxy may not know the path. But its error page may also follow a batch that was applied.
-            problem = problem_of(exchange.read().body, exchange.response.status, node.url)
+            problem = problem_of((await exchange.read()).body, exchange.head.status, node.url)
             for member in members:
                 member.call.in_doubt |= problem.may_have_applied
             return
+        await exchange.checked()
+        unread = bytearray()
         try:
-            for line, answer in _answers(exchange.checked().chunks()):
-                status, response = line["status"], Response(line, answer, exchange.sent_at)
-                is_answer = status == 200 and response.is_answer()
-                result = response if is_answer else problem_of(answer, status, node.url)
-                unanswered.pop(line["call"]).result.put(result)
+            while chunk := await exchange.chunk():
+                unread += chunk
+                for line, answer in _take_answers(unread):
+                    status, response = line["status"], Response(line, answer, exchange.sent_at)
+                    is_answer = status == 200 and response.is_answer()
+                    unanswered.pop(line["call"]).end(
+                        response if is_answer else problem_of(answer, status, node.url)
+                    )
         except (ValueError, KeyError, TypeError, RecursionError):
             exchange.close()
             raise http.client.HTTPException("the response to a batch is malformed") from None
@@ -155,17 +168,14 @@ class Batches:
             raise http.client.HTTPException("the response to a batch ended without an answer")
 
 
-def _answers(chunks: Iterable[bytes]) -> Iterator[tuple[dict[str, Any], bytes]]:
-    """Splits the response to a batch into the line and the body of each answer."""
-    unread = bytearray()
-    for chunk in chunks:
-        unread += chunk
-        while (end := unread.find(b"\n")) >= 0:
-            line = json.loads(unread[:end])
-            following = end + line["length"] + 2
-            if len(unread) < following:
-                break
-            yield line, bytes(unread[end + 1 : following - 1])
-            del unread[:following]
-        if len(unread) > RESPONSE_BYTES_MAX:
-            raise ValueError("too long")
+def _take_answers(unread: bytearray) -> Iterator[tuple[dict[str, Any], bytes]]:
+    """Removes the complete answers from the response to a batch, and yields the line and body of each."""
+    while (end := unread.find(b"\n")) >= 0:
+        line = json.loads(unread[:end])
+        following = end + line["length"] + 2
+        if len(unread) < following:
+            break
+        yield line, bytes(unread[end + 1 : following - 1])
+        del unread[:following]
+    if len(unread) > RESPONSE_BYTES_MAX:
+        raise ValueError("too long")

@@ -3,17 +3,19 @@
 import contextlib
 import http.client
 import json
+import math
 import os
 import random
-import selectors
-import socket
 import ssl
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias, TypeVar
 from urllib.parse import urlsplit
+
+from .runtime import Connection, Head, Runtime, Semaphore, Signal
+from .tokens import Credentials, check_token, user_of
 
 T = TypeVar("T")
 
@@ -22,12 +24,15 @@ IDLE_CONNECTIONS_MAX = 16
 """For each node."""
 LOGINS_MAX = 3
 """For each call."""
+TOKEN_SECONDS_MAX = 60.0
+GRACE_SECONDS = 60.0
+"""How long streams and leases outlast a failure that may be lasting, such as that of a login provider."""
 FIRST_BACKOFF_SECONDS = 0.02
 BACKOFF_SECONDS_MAX = 1.0
 
 NETWORK_ERRORS = (OSError, http.client.HTTPException)
 
-_Selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
+
 # The program's own sequence of random numbers is left alone.
 _jitter = random.SystemRandom()
 
@@ -143,15 +148,21 @@ class Call:
         """Whether it keeps a lease or watch alive. Then the address is right, and a proxy's page passes."""
         self.in_doubt = False
         self.logins = 0
+        self._grace_ends = math.inf
+
+    def has_grace(self) -> bool:
+        """Whether to repeat a failure that may be lasting. The time counts from the first such question."""
+        self._grace_ends = min(self._grace_ends, time.monotonic() + GRACE_SECONDS)
+        return self.is_background and time.monotonic() < self._grace_ends
 
     def left(self) -> float:
         return max(0.0, self.deadline - time.monotonic())
 
-    @contextlib.contextmanager
-    def holding(self, lock: threading.Lock, purpose: str) -> Iterator[None]:
+    @contextlib.asynccontextmanager
+    async def holding(self, lock: Semaphore, purpose: str) -> AsyncIterator[None]:
         """Takes a lock within the deadline."""
-        if not lock.acquire(timeout=self.left()):
-            raise CallError("DEADLINE_EXCEEDED", f"another thread is still {purpose}", retry=True)
+        if not await lock.acquire(self.left()):
+            raise CallError("DEADLINE_EXCEEDED", f"another call is still {purpose}", retry=True)
         try:
             yield
         finally:
@@ -164,21 +175,20 @@ class Exchange:
 
     node: "Node"
     request: Request
-    connection: http.client.HTTPConnection
-    sock: socket.socket
-    response: http.client.HTTPResponse
+    connection: Connection
+    head: Head
     sent_at: float
     deadline: float
 
-    def checked(self) -> "Exchange":
+    async def checked(self) -> "Exchange":
         """Raises the problem in the response, unless it is a success."""
-        if self.response.status not in (200, 204):
-            raise problem_of(self.read().body, self.response.status, self.node.url)
+        if self.head.status not in (200, 204):
+            raise problem_of((await self.read()).body, self.head.status, self.node.url)
         return self
 
-    def answer(self) -> Response:
+    async def answer(self) -> Response:
         """Reads a successful response, and checks that it is a node's answer to the request."""
-        response, status = self.read(), self.response.status
+        response, status = await self.read(), self.head.status
         if self.request.method == "DELETE":
             is_own = status == 204 and "nosniff" in response.headers.get("X-Content-Type-Options", "")
         elif self.request.numbers:
@@ -189,54 +199,41 @@ class Exchange:
             raise foreign(response.body, status, self.node.url)
         return response
 
-    def read(self) -> Response:
+    async def read(self) -> Response:
         """Reads the whole body."""
         # `http.client` takes the connection's end for that of the headers, and then for that of the body.
-        if self.response.length is None and not self.response.chunked:
+        if not self.head.has_length:
             self.close()
             raise http.client.HTTPException("the response is cut off, or does not state its length")
         body = bytearray()
-        for chunk in self.chunks():
+        while chunk := await self.chunk():
             body += chunk
             if len(body) > RESPONSE_BYTES_MAX:
                 self.close()
                 detail = f"{self.node.url} sent more than {RESPONSE_BYTES_MAX} bytes"
                 raise CallError("BAD_RESPONSE", detail, may_have_applied=True)
-        return Response(self.response.headers, bytes(body), self.sent_at)
+        return Response(self.head.headers, bytes(body), self.sent_at)
 
-    def chunks(self) -> Iterator[bytes]:
-        """Yields the body as it arrives, then keeps the connection for later requests."""
+    async def chunk(self) -> bytes:
+        """Returns the next part of the body. At its end, it keeps the connection for later requests."""
         try:
-            while not self.response.isclosed():
-                self.sock.settimeout(_until(self.deadline))
-                chunk = self.response.read1(1 << 16)
-                if not chunk:
-                    break
-                yield chunk
-            if self.response.length:
-                raise http.client.HTTPException(f"the response lacks its last {self.response.length} bytes")
+            chunk = await self.connection.read(self.deadline)
         except BaseException:
             self.close()
             raise
-        self.response.close()
-        self.node.keep(self.connection)
+        if not chunk:
+            self.node.keep(self.connection)
+        return chunk
 
     def close(self) -> None:
-        self.response.close()
         self.connection.close()
-
-
-def _until(deadline: float) -> float:
-    left = deadline - time.monotonic()
-    if left <= 0:
-        raise TimeoutError("timed out")
-    return left
 
 
 class Node:
     """The address of a node, with its idle connections."""
 
-    def __init__(self, address: str, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, runtime: Runtime, address: str, tls: ssl.SSLContext | None) -> None:
+        self._runtime = runtime
         self.url = address if "://" in address else f"{'https' if tls else 'http'}://{address}"
         parts = urlsplit(self.url)
         if "@" in parts.netloc:
@@ -249,64 +246,47 @@ class Node:
         self._host, self._port = parts.hostname, parts.port or (443 if self._tls else 80)
         self._base = parts.path.rstrip("/")
         self._lock = threading.Lock()
-        self._idle: list[http.client.HTTPConnection] = []
+        self._idle: list[Connection] = []
         self._is_closed = False
 
-    def send(self, request: Request, token: str | None, deadline: float) -> Exchange:
+    async def send(self, request: Request, token: str | None, deadline: float) -> Exchange:
         """Sends a request and waits for the head of the response."""
         sent_at = time.monotonic()
-        connection = self._take_idle() or self._connect(deadline)
+        connection = self._take_idle() or await self._connect(deadline)
         headers = {"Content-Type": "application/json"} if request.body is not None else {}
         if token:
             headers["Authorization"] = f"Bearer {token}"
         try:
-            sock = connection.sock
-            sock.settimeout(_until(deadline))
             path = self._base + request.path
-            connection.request(request.method, path, request.body, {**headers, **request.headers})
-        except ConnectionError:
-            pass  # A node that refuses a large body may have answered before it closed the connection.
+            head = await connection.send(
+                request.method, path, request.body, {**headers, **request.headers}, deadline
+            )
         except BaseException:
             connection.close()
             raise
-        try:
-            sock.settimeout(_until(deadline))
-            return Exchange(self, request, connection, sock, connection.getresponse(), sent_at, deadline)
-        except BaseException:
-            connection.close()
-            raise
+        return Exchange(self, request, connection, head, sent_at, deadline)
 
-    def _connect(self, deadline: float) -> http.client.HTTPConnection:
-        connection = (
-            http.client.HTTPSConnection(self._host, self._port, context=self._tls)
-            if self._tls
-            else http.client.HTTPConnection(self._host, self._port)
-        )
+    async def _connect(self, deadline: float) -> Connection:
         try:
-            connection.timeout = _until(deadline)
-            connection.connect()
+            return await self._runtime.connect(self._host, self._port, self._tls, deadline)
         except OSError as error:
-            connection.close()
             reason = "UNTRUSTED" if isinstance(error, ssl.SSLCertVerificationError) else "UNAVAILABLE"
-            raise CallError(reason, f"cannot connect to {self.url}: {error}", retry=True) from error
-        return connection
+            detail = f"cannot connect to {self.url}: {str(error) or 'timed out'}"
+            raise CallError(reason, detail, retry=True) from error
 
-    def _take_idle(self) -> http.client.HTTPConnection | None:
+    def _take_idle(self) -> Connection | None:
         while True:
             with self._lock:
                 if not self._idle:
                     return None
                 connection = self._idle.pop()
-            # An idle connection is readable only if the node has closed it.
-            with _Selector() as selector:
-                selector.register(connection.sock, selectors.EVENT_READ)
-                if not selector.select(0):
-                    return connection
+            if connection.is_reusable():
+                return connection
             connection.close()
 
-    def keep(self, connection: http.client.HTTPConnection) -> None:
+    def keep(self, connection: Connection) -> None:
         with self._lock:
-            if connection.sock and not self._is_closed and len(self._idle) < IDLE_CONNECTIONS_MAX:
+            if not self._is_closed and len(self._idle) < IDLE_CONNECTIONS_MAX:
                 self._idle.append(connection)
                 return
         connection.close()
@@ -318,34 +298,33 @@ class Node:
             connection.close()
 
 
-Send: TypeAlias = Callable[[Node, str | None, float], T]
+Send: TypeAlias = Callable[[Node, str | None, float], Awaitable[T]]
 """Makes one attempt at a node, with a token and a deadline."""
 
 
-def _alone(request: Request, finish: Callable[[Exchange], T]) -> Send[T]:
-    return lambda node, token, deadline: finish(node.send(request, token, deadline).checked())
+def _alone(request: Request, finish: Callable[[Exchange], Awaitable[T]]) -> Send[T]:
+    async def send(node: Node, token: str | None, deadline: float) -> T:
+        exchange = await node.send(request, token, deadline)
+        return await finish(await exchange.checked())
 
-
-@dataclass(frozen=True)
-class Credentials:
-    token: str | None = field(repr=False)
-    user: str | None
-    password: str | None = field(repr=False)
+    return send
 
 
 class Transport:
     """Sends each request to the node that answered last, and to the next one after a failure."""
 
     def __init__(
-        self, addresses: Sequence[str], tls: ssl.SSLContext | None, credentials: Credentials
+        self, runtime: Runtime, addresses: Sequence[str], tls: ssl.SSLContext | None, credentials: Credentials
     ) -> None:
-        self._nodes = [Node(address, tls) for address in addresses]
+        self.runtime = runtime
+        self._nodes = [Node(runtime, address, tls) for address in addresses]
         self._current = self._nodes[0]
         self._tls = tls
         self._process_id = os.getpid()
         self._credentials = credentials
-        self._token = credentials.token
-        self._login_lock = threading.Lock()
+        self._token = None if callable(credentials.token) else credentials.token
+        self._user: object = None
+        self._login_lock = runtime.semaphore(1)
 
     def close(self) -> None:
         for node in self._nodes:
@@ -358,87 +337,104 @@ class Transport:
 
     def separate(self) -> "Transport":
         """Returns a transport to the same nodes, with its own connections."""
-        return Transport([node.url for node in self._nodes], self._tls, self._credentials)
+        return Transport(self.runtime, [node.url for node in self._nodes], self._tls, self._credentials)
 
     def avoid(self, node: Node) -> None:
-        """Moves on from a node that failed, unless another thread already has."""
+        """Moves on from a node that failed, unless another call already has."""
         if self._current is node:
             self._current = self._nodes[(self._nodes.index(node) + 1) % len(self._nodes)]
 
-    def request(self, request: Request, call: Call) -> Response:
+    async def request(self, request: Request, call: Call) -> Response:
         """Sends a request that is safe to repeat, until it is answered."""
         in_doubt = False
 
-        def attempt() -> Response:
+        async def attempt() -> Response:
             nonlocal in_doubt
             try:
-                return self.attempt(request, call, Exchange.answer)
+                return await self.attempt(request, call, Exchange.answer)
             except CallError as error:
                 in_doubt = error.may_have_applied = in_doubt or error.may_have_applied
                 raise
 
-        return self.retry(call, attempt)
+        return await self.retry(call, attempt)
 
-    def retry(self, call: Call, attempt: Callable[[], T], stop: threading.Event | None = None) -> T:
+    async def retry(self, call: Call, attempt: Callable[[], Awaitable[T]], stop: Signal | None = None) -> T:
         """Repeats an attempt until it succeeds, fails for good, the deadline passes, or `stop` is set."""
         backoff, failures, untrusted = FIRST_BACKOFF_SECONDS, 0, 0
-        stop = stop or threading.Event()
         while True:
             try:
-                return attempt()
+                return await attempt()
             except CallError as error:
                 error.retry |= call.is_background and isinstance(error, ForeignResponseError)
                 failures += 1
                 untrusted = untrusted + 1 if error.reason == "UNTRUSTED" else 0
                 if not error.retry or untrusted >= len(self._nodes):
                     raise
+                stop = stop or self.runtime.signal()
                 # Each node is tried once before the first pause.
                 if failures >= len(self._nodes):
-                    stop.wait(min(call.left(), backoff * _jitter.uniform(0.5, 1)))
+                    await stop.wait(min(call.left(), backoff * _jitter.uniform(0.5, 1)))
                     backoff = min(backoff * 2, BACKOFF_SECONDS_MAX)
                 if stop.is_set() or not call.left():
                     raise
 
-    def attempt(self, request: Request, call: Call, finish: Callable[[Exchange], T]) -> T:
+    async def attempt(self, request: Request, call: Call, finish: Callable[[Exchange], Awaitable[T]]) -> T:
         """Sends a request to one node, and passes a successful response to `finish`."""
-        return self.attempt_with(call, _alone(request, finish))
+        return await self.attempt_with(call, _alone(request, finish))
 
-    def attempt_with(self, call: Call, send: Send[T]) -> T:
-        """Logs in if necessary, and lets `send` make one attempt."""
-        token = self._log_in(call)
+    async def attempt_with(self, call: Call, send: Send[T]) -> T:
+        """Gets a token if necessary, and lets `send` make one attempt."""
+        token = await self._current_token(call)
         try:
-            return self._exchange(token, call, send)
+            return await self._exchange(token, call, send)
         except CallError as error:
-            if error.reason == "UNAUTHENTICATED" and self._credentials.user is not None:
+            if error.reason == "UNAUTHENTICATED" and self._credentials.are_renewable:
                 call.logins += 1
                 error.retry = call.logins < LOGINS_MAX
                 if self._token is token:
                     self._token = None
             raise
 
-    def _log_in(self, call: Call) -> str | None:
-        if (token := self._token) is not None or self._credentials.user is None:
+    async def _current_token(self, call: Call) -> str | None:
+        if (token := self._token) is not None or not self._credentials.are_renewable:
             return token
-        with call.holding(self._login_lock, "logging in"):
-            if (token := self._token) is not None:
-                return token
-            body = json.dumps({"user": self._credentials.user, "password": self._credentials.password})
-            try:
-                request = Request("POST", "/v1/login", body.encode())
-                token = self._exchange(None, call, _alone(request, Exchange.read)).member("token", str)
-            except CallError as error:
-                error.may_have_applied = False
-                if error.reason != "FAILED_PRECONDITION":
-                    raise
-                token = ""  # The cluster has no users yet.
-            self._token = token
+        async with call.holding(self._login_lock, "getting a token"):
+            if (token := self._token) is None:
+                source = self._credentials.token
+                token = self._token = await (
+                    self._ask(source, call) if callable(source) else self._log_in(call)
+                )
             return token
 
-    def _exchange(self, token: str | None, call: Call, send: Send[T]) -> T:
+    async def _ask(self, function: Callable[[], object], call: Call) -> str:
+        try:
+            token = check_token(await self.runtime.ask(function, min(call.left(), TOKEN_SECONDS_MAX)))
+        except Exception as error:
+            detail = f"the token function failed: {error!r}"
+            raise CallError("UNAUTHENTICATED", detail, retry=call.has_grace()) from error
+        # Another user's repetition of a command would be applied again, and its answers are private.
+        self._user = self._user or user_of(token)
+        if user_of(token) != self._user:
+            detail = "the token function returned a token of another user: create a client for each user"
+            raise CallError("USER_CHANGED", detail)
+        return token
+
+    async def _log_in(self, call: Call) -> str:
+        body = json.dumps({"user": self._credentials.user, "password": self._credentials.password})
+        try:
+            request = Request("POST", "/v1/login", body.encode())
+            return (await self._exchange(None, call, _alone(request, Exchange.read))).member("token", str)
+        except CallError as error:
+            error.may_have_applied = False
+            if error.reason != "FAILED_PRECONDITION":
+                raise
+            return ""  # The cluster has no users yet.
+
+    async def _exchange(self, token: str | None, call: Call, send: Send[T]) -> T:
         node = self._current
         try:
             try:
-                return send(node, token, min(call.deadline, time.monotonic() + call.attempt_seconds))
+                return await send(node, token, min(call.deadline, time.monotonic() + call.attempt_seconds))
             except TimeoutError as error:
                 raise CallError(
                     "DEADLINE_EXCEEDED", f"no answer from {node.url} in time", True, True

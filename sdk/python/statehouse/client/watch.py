@@ -1,11 +1,11 @@
 """A stream of a machine's events that continues at another node after a failure."""
 
+import asyncio
 import base64
-import contextlib
 import json
 import math
-import socket
 import threading
+from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from typing import Any, Generic, Self, TypeVar
 from urllib.parse import quote
@@ -13,19 +13,10 @@ from urllib.parse import quote
 from ..codec import LENIENT, Codec
 from ..syntax import DEPTH_MAX, parse
 from ..values import MismatchError
-from .transport import (
-    FIRST_BACKOFF_SECONDS,
-    NETWORK_ERRORS,
-    RESPONSE_BYTES_MAX,
-    Call,
-    CallError,
-    Exchange,
-    ForeignResponseError,
-    Node,
-    Request,
-    Transport,
-    problem_of,
-)
+from .runtime import until
+from .stream import EventStream, is_passing
+from .threads import run
+from .transport import FIRST_BACKOFF_SECONDS, NETWORK_ERRORS, Call, CallError, Node, Request, Transport
 
 E = TypeVar("E")
 
@@ -44,100 +35,108 @@ class Notification(Generic[E]):
     event: E
 
 
-class Watch(Generic[E]):
-    """Iterates over events in order, without gap or duplicate, and reconnects for as long as it takes.
-
-    One thread may iterate. Any thread may call `close`, which ends the iteration.
-    """
+class Watcher(Generic[E]):
+    """Reads events in order, without gap or duplicate, and reconnects for as long as it takes."""
 
     def __init__(
-        self, transport: Transport, path: str, codec: Codec | None, call: Call, silence: float
+        self,
+        transport: Transport,
+        path: str,
+        codec: Codec | None,
+        new_call: Callable[[], Call],
+        silence: float,
     ) -> None:
         self._transport = transport
         self._path = path
         self._codec = codec
-        self._attempt_seconds = call.attempt_seconds
+        self._new_call = new_call
         self._silence = silence
         self._position: bytes | None = None
         self._machine: str | None = None
         """Tells the watched machine from a later one of the same name."""
-        self._exchange: Exchange | None = None
-        self._closed = threading.Event()
+        self._stream: EventStream | None = None
+        self._closed = transport.runtime.signal()
+        # Only threads wait for it: `AsyncWatch` reads in one task at a time.
         self._reading = threading.Lock()
-        self._connect(call)
+
+    async def start(self) -> None:
+        """Returns once a node has confirmed the watch."""
+        if self._position is None and not self._closed.is_set():
+            await self._connect(self._new_call())
+        if self._closed.is_set():
+            self.close()
 
     def close(self) -> None:
-        """Ends the watch."""
         self._leave_parent()
         self._closed.set()
-        if exchange := self._exchange:
-            # Wakes the thread that reads, which then closes the connection.
-            with contextlib.suppress(OSError):
-                socket.socket.shutdown(exchange.sock, socket.SHUT_RDWR)
+        if stream := self._stream:
+            stream.connection.interrupt()
         if self._reading.acquire(blocking=False):
             self._disconnect()
             self._reading.release()
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-    def __iter__(self) -> Self:
-        return self
-
-    def __next__(self) -> Notification[E]:
+    async def next(self) -> Notification[E] | None:
+        """Returns the next event, or `None` once the watch is closed."""
         self._leave_parent()
         with self._reading:
             while not self._closed.is_set():
                 try:
-                    if self._exchange is None:
-                        self._connect(Call(math.inf, self._attempt_seconds, is_background=True))
-                    elif data := self._receive(self._exchange)[1]:
+                    if self._stream is None:
+                        await self._connect(
+                            Call(math.inf, self._new_call().attempt_seconds, is_background=True)
+                        )
+                    elif data := (await self._receive(self._stream, self._silence))[1]:
                         return self._notification(data)
                 except (CallError, *NETWORK_ERRORS) as error:
-                    if self._exchange:
-                        self._transport.avoid(self._exchange.node)
+                    if self._closed.is_set():
+                        break
+                    if self._stream:
+                        self._transport.avoid(self._stream.node)
                     self._disconnect()
-                    is_final = isinstance(error, CallError) and not error.retry
-                    # A token that ends, ends its streams. Connecting logs in again, or fails for good.
-                    if isinstance(error, _StreamError) and error.reason == "UNAUTHENTICATED":
-                        is_final = False
-                    if is_final and not self._closed.is_set():
+                    if not is_passing(error):
                         raise
-                    self._closed.wait(FIRST_BACKOFF_SECONDS)
+                    await self._closed.wait(FIRST_BACKOFF_SECONDS)
                 except BaseException:
                     self._disconnect()  # An interrupt may have left half a block unread.
                     raise
             self._disconnect()
-        raise StopIteration
+        return None
 
     def _leave_parent(self) -> None:
         """In a forked process, continues on a new connection. Using the parent's would take its events."""
         if self._transport.is_inherited:
             self._transport, self._reading = self._transport.separate(), threading.Lock()
             # Closing it could wait for a lock that a thread of the parent held.
-            self._inherited, self._exchange = self._exchange, None
+            self._inherited, self._stream = self._stream, None
 
     def _disconnect(self) -> None:
-        exchange, self._exchange = self._exchange, None
-        if exchange:
-            exchange.close()
+        stream, self._stream = self._stream, None
+        if stream:
+            stream.connection.close()
 
-    def _connect(self, call: Call) -> None:
+    async def _connect(self, call: Call) -> None:
         transport = self._transport
         try:
-            self._exchange = transport.retry(
+            self._stream = await transport.retry(
                 call, lambda: transport.attempt_with(call, self._open), self._closed
             )
         except CallError as error:
             error.may_have_applied = False
             raise
 
-    def _open(self, node: Node, token: str | None, deadline: float) -> Exchange:
-        def get(path: str) -> Exchange:
-            return self._begin(node.send(Request("GET", path, headers=headers), token, deadline).checked())
+    async def _open(self, node: Node, token: str | None, deadline: float) -> EventStream:
+        async def get(path: str) -> EventStream:
+            exchange = await node.send(Request("GET", path, headers=headers), token, deadline)
+            stream = EventStream(await exchange.checked())
+            try:
+                # The stream can be resumed only from its first position on.
+                while (await self._receive(stream, until(deadline)))[0] != b"ready":
+                    pass
+            except BaseException:
+                exchange.close()
+                raise
+            self._machine = self._machine or exchange.head.headers.get("Statehouse-Machine")
+            return stream
 
         headers = {"Accept": b"text/event-stream"}
         if self._position is not None:
@@ -145,50 +144,19 @@ class Watch(Generic[E]):
         if self._machine is not None:
             separator = "&" if "?" in self._path else "?"
             try:
-                return get(f"{self._path}{separator}_machine={quote(self._machine, safe='')}")
+                return await get(f"{self._path}{separator}_machine={quote(self._machine, safe='')}")
             except CallError as error:
                 # During a rolling upgrade, a node of release 0.3.0 does not know the parameter.
                 if error.reason != "INVALID":
                     raise
-        return get(self._path)
+        return await get(self._path)
 
-    def _begin(self, exchange: Exchange) -> Exchange:
-        """Waits for the stream's first position, from which it can be resumed."""
-        try:
-            if exchange.response.headers.get_content_type() != "text/event-stream":
-                raise ForeignResponseError(
-                    "BAD_RESPONSE", f"{exchange.node.url} did not answer with an event stream"
-                )
-            while self._receive(exchange)[0] != b"ready":
-                pass
-            exchange.sock.settimeout(self._silence)
-            self._machine = self._machine or exchange.response.headers.get("Statehouse-Machine")
-        except BaseException:
-            exchange.close()
-            raise
-        return exchange
-
-    def _receive(self, exchange: Exchange) -> tuple[bytes, bytes]:
+    async def _receive(self, stream: EventStream, silence: float) -> tuple[bytes, bytes]:
         """Reads a block of the stream. Returns its type, and its data if it is an event of the machine."""
-        fields: dict[bytes, bytes] = {}
-        room = RESPONSE_BYTES_MAX
-        while (line := exchange.response.readline(room)) not in (b"\n", b"\r\n"):
-            room -= len(line)
-            if room <= 0:
-                raise CallError("BAD_RESPONSE", f"an event has more than {RESPONSE_BYTES_MAX} bytes")
-            if not line.endswith(b"\n"):
-                raise ConnectionError("the event stream ended")
-            name, _, value = line.rstrip(b"\r\n").partition(b":")
-            value = value.removeprefix(b" ")
-            fields[name] = fields[name] + b"\n" + value if name == b"data" and name in fields else value
-            if not name and len(fields) == 1:
-                room = RESPONSE_BYTES_MAX  # Heartbeats do not add up.
-        kind, data = fields.get(b"event", b""), fields.get(b"data", b"")
-        if kind == b"problem":
-            problem = problem_of(data, 200, exchange.node.url)
-            raise _StreamError(problem.reason, problem.detail, False, problem.retry, problem.body)
+        fields = await stream.block(silence)
         self._position = fields.get(b"id", self._position)
-        return kind, b"" if kind else data
+        kind = fields.get(b"event", b"")
+        return kind, b"" if kind else fields.get(b"data", b"")
 
     def _notification(self, data: bytes) -> Notification[E]:
         try:
@@ -211,5 +179,83 @@ class Watch(Generic[E]):
             return self._codec.read("", LENIENT)
 
 
-class _StreamError(CallError):
-    """The problem with which a node ended a stream."""
+class Watch(Generic[E]):
+    """Iterates over events in order, without gap or duplicate, and reconnects for as long as it takes.
+
+    One thread may iterate. Any thread may call `close`, which ends the iteration.
+    """
+
+    def __init__(self, watcher: Watcher[E]) -> None:
+        self._watcher = watcher
+        run(watcher.start())
+
+    def close(self) -> None:
+        """Ends the watch."""
+        self._watcher.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Notification[E]:
+        if (notification := run(self._watcher.next())) is None:
+            raise StopIteration
+        return notification
+
+
+class AsyncWatch(Generic[E]):
+    """A `Watch` for asyncio. `await`, `async with` or the first iteration starts it.
+
+    A cancelled wait loses no event. A watch that the program no longer refers to is closed.
+    """
+
+    def __init__(self, watcher: Watcher[E]) -> None:
+        self._watcher = watcher
+        self._turn = asyncio.Lock()
+        self._reading: asyncio.Task[Notification[E] | None] | None = None
+        self._loop = asyncio.get_running_loop()
+
+    def close(self) -> None:
+        """Ends the watch."""
+        self._watcher.close()
+
+    def __del__(self) -> None:
+        # The collector may run in any thread.
+        if not self._loop.is_closed():
+            self._loop.call_soon_threadsafe(self._watcher.close)
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        return self.__aenter__().__await__()
+
+    async def __aenter__(self) -> Self:
+        async with self._turn:
+            if self._reading is None:
+                await self._watcher.start()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Notification[E]:
+        async with self._turn:
+            # The task outlasts a cancellation, so the next call continues on the same connection.
+            reading = self._reading = self._reading or asyncio.create_task(_read(self._watcher))
+            if not reading.done():
+                await asyncio.wait([reading])
+            self._reading = None
+        if (notification := reading.result()) is None:
+            raise StopAsyncIteration
+        return notification
+
+
+async def _read(watcher: Watcher[E]) -> Notification[E] | None:
+    await watcher.start()
+    return await watcher.next()
