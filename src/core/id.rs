@@ -138,6 +138,15 @@ impl ClusterVersion {
     /// From this one on, tables have indexes, managers edit rows, and a change of module has conditions.
     #[doc(hidden)]
     pub const TABLES: ClusterVersion = ClusterVersion(9);
+    /// Nodes without a replica relay live queries.
+    #[doc(hidden)]
+    pub const LIVE_QUERIES: ClusterVersion = ClusterVersion(9);
+    /// Nodes ask each other for the logs and the figures of machines.
+    #[doc(hidden)]
+    pub const CALL_REPORTS: ClusterVersion = ClusterVersion(9);
+    /// From this one on, a cluster can have end users, anonymous callers and the right `call`.
+    #[doc(hidden)]
+    pub const END_USERS: ClusterVersion = ClusterVersion(9);
     /// The newest one that this build supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::ISOLATION;
 

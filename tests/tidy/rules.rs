@@ -33,8 +33,8 @@ const LAYERS: &[&[&[&str]]] = &[
         &["service"],
         &["api"],
         &["node"],
-        &["watch", "catalog"],
-        &["net", "backup", "bbolt", "config", "wakeup", "fd_limit"],
+        &["watch", "catalog", "oidc"],
+        &["net", "backup", "bbolt", "config", "wakeup", "fd_limit", "http_client"],
     ],
 ];
 
@@ -59,8 +59,9 @@ const NODE_LAYERS: &[&[&str]] = &[
     &["threads"],
     &["backups", "balancer"],
     &["cluster"],
-    &["users", "outbox::operator", "upgrades"],
-    &["report"],
+    &["users", "issuers", "outbox::operator", "upgrades"],
+    &["report", "call_reports"],
+    &["live"],
     &["machines", "leases", "watches", "consistency", "health", "outbox::delivery"],
     &["tables"],
     &["modules"],
@@ -75,8 +76,8 @@ const NODE_LAYERS: &[&[&str]] = &[
     &NODE_SHARED,
 ];
 /// The lowest layer of `src/server/node`. Its files may also use each other.
-const NODE_SHARED: [&str; 7] =
-    ["config", "disk", "requester", "rpc", "background", "request_tracker", "metrics"];
+const NODE_SHARED: [&str; 8] =
+    ["config", "disk", "requester", "allowance", "rpc", "background", "request_tracker", "metrics"];
 /// The only folder that may add methods to `Node`.
 const NODE_FACADE: &str = "src/server/node/facade/";
 

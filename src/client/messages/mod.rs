@@ -8,7 +8,9 @@
 pub mod backup;
 #[cfg(feature = "server")]
 pub mod backup_steps;
+pub mod calls;
 pub mod divergence;
+pub mod live;
 mod message_effects;
 mod outbox;
 pub mod tables;

@@ -8,6 +8,7 @@ pub mod convert;
 #[cfg(feature = "server")]
 pub mod etcd;
 mod explain;
+pub mod live;
 mod members;
 pub mod status;
 pub mod watches;

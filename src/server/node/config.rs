@@ -145,7 +145,7 @@ pub struct NodeConfig {
 }
 
 /// Fuel for the first try of a query, which runs on a network thread: about a millisecond.
-const SHORT_QUERY_FUEL: u64 = 1_000_000;
+pub(super) const SHORT_QUERY_FUEL: u64 = 1_000_000;
 /// Time limit of a query's first try, for host calls that cost more than their fuel.
 const SHORT_QUERY_TIME: Duration = Duration::from_millis(10);
 

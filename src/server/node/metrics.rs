@@ -1,5 +1,7 @@
 //! A node's metrics, in the Prometheus text format.
 
+pub mod functions;
+mod live;
 mod machines;
 
 use std::sync::Arc;
@@ -13,6 +15,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 
+use self::functions::FunctionMetrics;
+use self::live::LiveMetrics;
 use self::machines::MachineMetrics;
 pub use self::machines::{MachineFigures, MachineUsage};
 use crate::messages::NodeReport;
@@ -49,7 +53,9 @@ pub struct Metrics {
     pub client_errors: Family<Label, Counter>,
     /// The figures behind the health checks.
     pub health: HealthMetrics,
+    pub live: LiveMetrics,
     of_machines: MachineMetrics,
+    pub functions: Arc<FunctionMetrics>,
     /// Batches that ran before their commit.
     pub(super) batches_speculated: Counter,
     /// Writes of the log by the thread of a client's connection.
@@ -332,7 +338,9 @@ impl Default for Metrics {
             stages: Stages::default(),
             client_errors: Family::default(),
             health: HealthMetrics::default(),
+            live: LiveMetrics::default(),
             of_machines: MachineMetrics::default(),
+            functions: Arc::default(),
             batches_speculated: Counter::default(),
             log_inline_writes: Counter::default(),
             operations_applied: Counter::default(),
@@ -382,7 +390,9 @@ impl Metrics {
         registry.register_with_unit("batch_apply", help, Unit::Seconds, self.batch_seconds.clone());
         registry.register("client_errors", "Requests of clients that failed", self.client_errors.clone());
         self.health.register(&mut registry);
+        self.live.register(&mut registry);
         self.of_machines.register(&mut registry);
+        registry.register_collector(Box::new(self.functions.clone()));
         self.stages.register(&mut registry);
         self.standing.register(&mut registry);
         self.links.register(&mut registry);

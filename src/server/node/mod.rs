@@ -13,8 +13,9 @@
 //! - `backups`: backups, restores and recoveries; `balancer`: moves leaders and replicas between nodes
 //! - `cluster`: adds and removes nodes, and moves replicas to where the catalog wants them
 //! - `users`: users, roles and their limits; `upgrades`: rehearsals, guards, rollbacks and replay files;
-//!   `outbox::operator`: operators' changes of outboxes and destinations
-//! - `report`: the status of nodes and replicas
+//!   `outbox::operator`: operators' changes of outboxes and destinations; `issuers`: end users' providers
+//! - `report`: the status of nodes and replicas; `call_reports`: the logs and figures of machines
+//! - `live`: live queries
 //! - `machines`: creates, upgrades and deletes machines; [`leases`], with sessions; [`watches`];
 //!   `consistency`: compares and repairs replicas; `health`: health checks;
 //!   `outbox::delivery`: fires timers, and delivers messages and webhooks
@@ -32,14 +33,16 @@
 //! - `module_cache`: checks, stores, compiles and loads modules
 //!
 //! All may use the shared files:
-//! - [`config`]: the settings; `requester`: a request's user
+//! - [`config`]: the settings; `requester`: a request's user; `allowance`: the limits of strangers
 //! - `rpc`: the requests between nodes
 //! - `background`: low-priority threads; `request_tracker`: requests in flight; `metrics`; `disk`: full disks
 
+mod allowance;
 mod background;
 mod backups;
 mod balancer;
 mod base;
+mod call_reports;
 mod cluster;
 mod commands;
 pub mod config;
@@ -48,8 +51,10 @@ mod disk;
 mod dispatch;
 mod facade;
 mod health;
+mod issuers;
 pub mod leases;
 mod lifecycle;
+mod live;
 mod local_catalog;
 mod machines;
 mod metrics;
@@ -76,13 +81,15 @@ pub mod watches;
 
 // The former names of modules, for programs that use them.
 
+pub(crate) use self::allowance::Stranger;
 pub use self::backups::recover::{Recovery, SurvivingMachine};
 pub(crate) use self::balancer::{BalanceReport, MoveReport};
 pub use self::facade::Node;
+pub(crate) use self::live::{LiveFeed, LivePermit};
 pub(crate) use self::machines::UpgradeOptions;
 pub(crate) use self::modules::Deletion;
 pub use self::outbox::operator::Repair;
 pub use self::outbox::operator::destinations::origin;
 pub(crate) use self::router::stream_order::StreamOrder;
-pub(crate) use self::rpc::{ReplayAnswer, ReplayQuery, TablesAnswer, TablesQuery};
+pub(crate) use self::rpc::{LiveCall, ReplayAnswer, ReplayQuery, TablesAnswer, TablesQuery};
 pub(crate) use self::tables::TableWrite;

@@ -8,13 +8,16 @@ use tokio::task::JoinHandle;
 use super::backups::Backups;
 use super::balancer::Balancer;
 use super::base::Base;
+use super::call_reports::CallReports;
 use super::cluster::ClusterMembership;
 use super::cluster::reconcile::Reconciler;
 use super::cluster::replication_controller::ReplicationController;
 use super::commands::Commands;
 use super::consistency::ConsistencyChecker;
 use super::health::Health;
+use super::issuers::Issuers;
 use super::leases::Leases;
+use super::live::LiveServer;
 use super::machines::Machines;
 use super::modules::Modules;
 use super::outbox::delivery::Deliveries;
@@ -48,12 +51,15 @@ pub(in crate::node) struct NodeParts {
     pub leases: Arc<Leases>,
     pub deliveries: Arc<Deliveries>,
     pub watches: Arc<WatchServer>,
+    pub live: Arc<LiveServer>,
     pub consistency: Arc<ConsistencyChecker>,
     pub snapshot_transfers: Arc<SnapshotTransfers>,
     pub disk_upkeep: Arc<DiskUpkeep>,
     pub health: Arc<Health>,
     pub reports: Arc<Reports>,
+    pub call_reports: CallReports,
     pub users: Arc<Users>,
+    pub issuers: Arc<Issuers>,
     pub versions: Arc<Versions>,
     pub rehearsals: Arc<Rehearsals>,
     pub outboxes: Arc<Outboxes>,
@@ -72,7 +78,9 @@ pub(in crate::node) struct NodeParts {
 
 thread_safe!(NodeParts: base, router, modules, commands, machines, leases, deliveries, watches, consistency,
     snapshot_transfers, disk_upkeep, health, reports, users, outboxes, destinations, membership, reconciler,
-    controller, backups, safeguards, threads, versions, replays, rehearsals, balancer, tables, startup_task);
+    call_reports, live,
+    controller, backups, safeguards, threads, versions, replays, rehearsals, balancer, tables,
+    issuers, startup_task);
 
 impl NodeParts {
     /// Builds the router and the features. `found` has the logs and states of the machines to be opened.
@@ -93,17 +101,20 @@ impl NodeParts {
             safeguards: Arc::new(SafeguardTasks::new(&base, &router, &modules, &machines, &versions)),
             deliveries: Arc::new(Deliveries::new(&base, &router)),
             watches: Arc::new(WatchServer::new(&base, &router, &modules, &commands)),
+            live: Arc::new(LiveServer::new(&base, &router, &commands)),
             consistency: Arc::new(ConsistencyChecker::new(&base, &router, &modules)),
             snapshot_transfers: Arc::new(SnapshotTransfers::new(&base, &router)),
             disk_upkeep: Arc::new(DiskUpkeep::new(&base, &router, &commands)),
             versions,
             rehearsals: Arc::new(Rehearsals::new(&base, &router, &modules, &commands)),
             outboxes: Arc::new(Outboxes::new(&base, &router)),
+            call_reports: CallReports::new(&base, &router),
             replays: Replays::new(&base, &router, &modules),
             tables: Tables::new(&base, &router, &modules, &commands),
             destinations: Arc::new(Destinations::new(&base, &router, &reports)),
             controller: Arc::new(ReplicationController::new(&base, &router, &machines)),
             backups: Arc::new(backups),
+            issuers: Arc::new(Issuers::new(&base, &router, &health, &reports)),
             balancer: Arc::new(Balancer::new(&base, &router)),
             base,
             router,

@@ -42,6 +42,7 @@ mod tests;
 
 pub use self::budget::Budget;
 pub use self::hub::{Bounds, Hub};
+pub(crate) use self::matcher::Matcher;
 pub use self::watcher::{HistoryView, Step, Watcher};
 pub use crate::messages::watch_filter::{KeySpan, Selection};
 

@@ -2,10 +2,12 @@
 
 pub(super) mod backups;
 pub(super) mod balancing;
+pub(super) mod calls;
 pub(super) mod commands;
 pub(super) mod destinations;
 pub(super) mod health;
 pub(super) mod leases;
+pub(super) mod live;
 pub(super) mod machines;
 pub(super) mod members;
 pub(super) mod modules;

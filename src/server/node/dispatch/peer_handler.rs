@@ -173,7 +173,7 @@ impl NodeParts {
             RpcMethod::Propose(propose) => self.propose_for_other(propose).await,
             RpcMethod::StoredOutcome(question) => Box::pin(self.router.stored_outcome_here(question)).await,
             RpcMethod::Query(query) => {
-                let (consistency, requester) = (query.consistency(), Requester::user(query.user.into()));
+                let (consistency, requester) = (query.consistency(), Requester::forwarded(query.user.into()));
                 let answer = self.commands.query_here(&requester, &query.machine, query.request, consistency);
                 Ok(answer.await?.into())
             }
@@ -198,7 +198,9 @@ impl NodeParts {
                 Ok(RpcResult::Explained(self.consistency.explain_here(GroupId(group)).await?))
             }
             RpcMethod::Accounts(query) => Box::pin(self.router.accounts_here(query)).await,
+            RpcMethod::Calls(query) => self.call_reports.answer(&query),
             RpcMethod::Tables(call) => Box::pin(self.tables.answer(*call)).await,
+            RpcMethod::Live(poll) => Box::pin(self.live.answer(poll)).await,
             RpcMethod::Watch(words) => self.watches.watch_for_other(words).await,
             RpcMethod::Compare(query) => self.consistency.compare_here(query).await.map(RpcResult::Compared),
             RpcMethod::Settings(LogPosition { group, index }) => {
@@ -214,9 +216,7 @@ impl NodeParts {
             RpcMethod::Outbox(query) => Ok(RpcResult::Outbox(self.outboxes.read_here(query).await?.into())),
             RpcMethod::Versions(query) => Ok(self.versions.read_here(query).await?.into()),
             RpcMethod::Replay(query) => Ok(RpcResult::Replay(self.replays.record_here(query).await?)),
-            RpcMethod::Rehearsal(call) => {
-                Ok(RpcResult::Rehearsal(self.rehearsals.answer(call).await?.into()))
-            }
+            RpcMethod::Rehearsal(it) => Ok(RpcResult::Rehearsal(self.rehearsals.answer(it).await?.into())),
             RpcMethod::SurveyModules(survey) => {
                 Box::pin(self.modules.survey_here(survey)).await.map(RpcResult::ModuleFindings)
             }

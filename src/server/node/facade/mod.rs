@@ -4,16 +4,20 @@
 
 mod backups;
 mod balance;
+mod calls;
 mod cluster;
 mod commands;
 mod development;
+mod issuers;
 mod leases;
+mod live;
 mod machines;
 mod modules;
 mod outboxes;
 mod rehearsals;
 mod replays;
 mod status;
+mod strangers;
 mod tables;
 mod users;
 mod versions;
@@ -365,6 +369,7 @@ impl Node {
             lifecycle.spawn_to_end(parts.reconciler.clone().run()),
             lifecycle.spawn(parts.backups.transfers.clone().expire()),
             lifecycle.spawn(parts.tables.snapshots.clone().expire()),
+            lifecycle.spawn(parts.issuers.clone().keep_keys()),
             lifecycle.spawn(parts.leases.clone().end_leases()),
             lifecycle.spawn(parts.membership.clone().raise_version()),
             lifecycle.spawn(parts.disk_upkeep.clone().finish_compactions()),

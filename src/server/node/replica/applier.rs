@@ -16,7 +16,9 @@ use bytes::Bytes;
 use tracing::Span;
 
 use self::speculation::Speculation;
+use super::calls;
 use super::crash_reasons::is_crash;
+use super::read_tracker::Written;
 use super::replay_source::ReplaySource;
 use super::{CommittedEntry, HaltEnd, ReadState, Replica};
 use crate::entry::{Entry, EntryKind};
@@ -27,6 +29,7 @@ use crate::machine::batch::{Act, AppliedState, Batch, ExhaustionDecision, Operat
 use crate::machine::call::LogLevel;
 use crate::machine::event;
 use crate::machine::failed_inputs;
+use crate::machine::input_records::InputRecords;
 use crate::machine::outbox;
 use crate::machine::outcome::{Outcome, OutcomeAt};
 use crate::machine::overlay::Write;
@@ -102,7 +105,7 @@ impl Executor {
 pub struct Applier {
     group: GroupId,
     /// The machine's name, for log messages.
-    machine: String,
+    pub(super) machine: String,
     applied_state: AppliedState,
     view: Arc<dyn View>,
     executor: Executor,
@@ -125,6 +128,8 @@ pub struct Applier {
     led_term: Option<Term>,
     /// The result of the next entry, if it has run before its commit.
     speculation: Option<Box<Speculation>>,
+    /// The inputs of the next entry, as far as they have run.
+    inputs: InputRecords,
 }
 
 /// Why an entry was not applied.
@@ -188,6 +193,7 @@ impl Applier {
             is_retrying: false,
             led_term: None,
             speculation: None,
+            inputs: InputRecords::default(),
         }
     }
 
@@ -384,7 +390,7 @@ impl Applier {
         if entry.kind != EntryKind::Batch || entry.data.is_empty() {
             self.applied_state.index = entry.index;
             context.state.write(self.group, no_rows(), &self.applied_state)?;
-            self.publish(replica, entry, context);
+            self.publish(replica, entry, Written::Nothing, context);
             self.signal_outbox(replica, entry.term, (&[], &[]), context);
             return Ok(None);
         }
@@ -413,11 +419,16 @@ impl Applier {
             on_change(Changed::Rows(&applied.writes))?;
         }
         self.log_notes(entry.index, &applied.notes);
+        let has_led = self.led_term == Some(entry.term) || replica.leading_term() == Some(entry.term);
+        let inputs = self.inputs.take(entry.index);
+        replica.calls.record_batch((&entry.data, &batch), (&applied, &inputs), has_led, context);
         replica.hub().announce(self.applied_state.revision);
         if forked {
             replica.note_fork();
         }
-        self.publish(replica, entry, context);
+        let is_in_rows = !forked && matches!(self.executor, Executor::Stored(_));
+        let written = if is_in_rows { Written::Rows(&rows) } else { Written::Everything };
+        self.publish(replica, entry, written, context);
         if replica.is_leader() && versions::wants_step(&applied.writes) {
             context.background_tasks.submit(BackgroundTask::VersionStep(self.group));
         }
@@ -491,7 +502,10 @@ impl Applier {
         let (view, replay) = (self.view.clone(), ReplaySource::of(context, self.group));
         let applied = match (&mut self.executor, speculated) {
             (Executor::Stored(stored), Some(result)) => stored.accept(index, result),
-            (executor, _) => executor.apply(&self.applied_state, index, batch, view, &replay),
+            (executor, _) => {
+                let run = || executor.apply(&self.applied_state, index, batch, view, &replay);
+                calls::measure(&mut self.inputs, (self.group, self.applied_state.module, index), run)
+            }
         };
         replica.usage.lock().fuel += take_fuel_used();
         let mut applied = applied?;
@@ -527,15 +541,22 @@ impl Applier {
         }
     }
 
-    fn publish(&self, replica: &Replica, entry: &Entry, context: &NodeContext) {
+    fn publish(&self, replica: &Replica, entry: &Entry, written: Written, context: &NodeContext) {
         let is_term_empty = match entry.kind {
             EntryKind::Batch => entry.data.is_empty(),
             EntryKind::Membership => replica.read_state().is_term_empty,
         };
-        self.publish_at(replica, entry.term, is_term_empty, context);
+        self.publish_at(replica, entry.term, is_term_empty, written, context);
     }
 
-    fn publish_at(&self, replica: &Replica, term: Term, is_term_empty: bool, context: &NodeContext) {
+    fn publish_at(
+        &self,
+        replica: &Replica,
+        term: Term,
+        is_term_empty: bool,
+        written: Written,
+        context: &NodeContext,
+    ) {
         let read_state = ReadState {
             applied: self.applied_state,
             term,
@@ -543,7 +564,7 @@ impl Applier {
             view: context.state.snapshot_view(self.group),
             at_ms: context.clock.now().monotonic_ms,
         };
-        replica.publish(read_state);
+        replica.publish(read_state, written);
     }
 
     /// If this replica leads, proposes a hash check at regular intervals. After an input that completed only

@@ -8,14 +8,15 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
+use super::calls::{CallKind, QueryRun};
 use super::replay_source::ReplaySource;
-use super::{ReadState, Replica, query_log};
+use super::{ReadState, Replica};
 use crate::catalog::MachineRecord;
 use crate::construct;
 use crate::entry::Membership;
 use crate::error::{Error, Fault};
 use crate::id::{Digest, Index, LogTime, NodeId, StateHash};
-use crate::limit::{Limit, Rate};
+use crate::limit::{Limit, Permit, Rate};
 use crate::machine::batch::AppliedState;
 use crate::machine::crashes::Crashes;
 use crate::machine::guest::Ending;
@@ -25,12 +26,13 @@ use crate::machine::settings::Settings;
 use crate::machine::state_size::StateSize;
 use crate::machine::versions::Safeguards;
 use crate::machine::view::{MemoryView, Table};
+use crate::messages::live::LiveOutcome;
 use crate::messages::{
     MachineInfo, OutboxObstacle, OutboxStatus, QueryResponse, ReplicaInfo, UnattendedCrashes, World,
 };
 use crate::node::module_cache::components::MachineComponents;
 use crate::node::replica::context::NodeContext;
-use crate::node::replica::stored_queries::StoredQueries;
+use crate::node::replica::stored_queries::{RecordedQuery, StoredQueries};
 use crate::raft::Role;
 use crate::storage::snapshot::{Header, Kind, SnapshotWriter};
 use crate::tables::{PROGRESS_KEY, index_progress};
@@ -115,6 +117,17 @@ impl OpenMachine {
             self.nothing_to_report_at.store(index, Ordering::Relaxed);
         }
         has_nothing
+    }
+
+    /// Counts a watch, or a stream of live queries, against the setting of the machine `name`.
+    pub(in crate::node) fn count_watch(&self, name: &str) -> Result<Permit, Error> {
+        let watches_max = self.replica.read_state().applied.settings.in_force().watches_max;
+        self.watches.take_up_to(1, watches_max).map_err(|watches| {
+            Error::LimitReached(format!(
+                "this node serves {watches} watches of the machine {name:?}, the limit is {watches_max}: end \
+                 some, use another node, or raise the machine's setting `watches_max`"
+            ))
+        })
     }
 
     /// The counters of the outbox in `state`, with its present obstacles; `None` if it was never used.
@@ -397,16 +410,38 @@ impl ResidentQueries {
         context: &NodeContext,
         request: (&str, &[u8]),
     ) -> Result<QueryResponse, Error> {
-        let mut reader = self.reader(replica);
+        ResidentQueries::query_in(&mut self.reader(replica), replica, context, request, None)
+    }
+
+    /// Runs a live query. Also returns whether it has asked for its user. Blocks.
+    pub fn query_live(
+        &self,
+        replica: &Replica,
+        context: &NodeContext,
+        query: &RecordedQuery,
+    ) -> (LiveOutcome, bool) {
+        let (mut reader, request) = (self.reader(replica), (&*query.user, &*query.request));
+        let response = ResidentQueries::query_in(&mut reader, replica, context, request, Some(query));
+        (response.map(|response| response.outcome), reader.was_user_asked())
+    }
+
+    fn query_in(
+        reader: &mut Reader,
+        replica: &Replica,
+        context: &NodeContext,
+        request: (&str, &[u8]),
+        live: Option<&RecordedQuery>,
+    ) -> Result<QueryResponse, Error> {
         let history = ReplaySource::of(context, replica.group);
         let ask = |reader: &mut Reader| -> Result<(AppliedState, StateHash, Ending), Halt> {
-            let read_state = replica.read_state();
+            let read_state = live.map_or_else(|| replica.read_state(), |live| live.state.clone());
             let time_ms = replica.time_ms(&read_state, &context.clock);
             let (applied_state, ending) =
                 reader.query_for(&history, read_state.applied.index, time_ms, request)?;
             Ok((read_state.applied, applied_state.hash, ending))
         };
-        let mut asked = ask(&mut reader);
+        let run = QueryRun::begin(live.map_or(CallKind::Query, |_| CallKind::Live), replica, context);
+        let mut asked = ask(reader);
         let is_doubtful = match &asked {
             Ok((read_state, hash, _)) => *hash != read_state.hash,
             Err(halt) => matches!(halt, Halt::Fault(_) | Halt::CannotRestore(_)),
@@ -416,12 +451,15 @@ impl ResidentQueries {
             // less memory left. Or a snapshot took effect meanwhile, and the log after the previous one is
             // gone.
             reader.forget();
-            asked = ask(&mut reader);
+            asked = ask(reader);
         }
-        query_log::write(replica.group, reader.take_log_lines());
+        let lines = reader.take_log_lines();
         let (read_state, hash, ending) = asked.map_err(halt_error)?;
         if hash != read_state.hash {
             return Err(differs("answer queries", read_state.index));
+        }
+        if live.is_none_or(|live| live.check_ahead_ms.is_none()) {
+            run.end(&read_state, request, lines, &ending);
         }
         answered(&read_state, ending)
     }

@@ -16,12 +16,14 @@
 //! - `outbox_signal`: wakes the task that delivers timers, messages and webhooks
 //! - `replay_source`: what resident machines are rebuilt from; `recent`: the last batches and states
 //! - `query_crashes`: the queries that crashed here; `table_versions`: finds rows that a module cannot read
-//! - `recovery`: finishes snapshot installs after a crash
+//! - `recovery`: finishes snapshot installs after a crash; `calls`: the output and the figures of calls
+//! - `read_set`, `read_tracker`: the reads of live queries; `long_functions`: queries that need more fuel
 //! - `log_holds`: keeps entries until every archiver has them; `query_log`: logs what queries print
 
 pub(in crate::node) mod applier;
 pub(in crate::node) mod background_tasks;
 mod backlog;
+pub(in crate::node) mod calls;
 pub(in crate::node) mod consistency_check;
 pub(in crate::node) mod context;
 pub(in crate::node) mod crash_reasons;
@@ -29,13 +31,16 @@ pub(in crate::node) mod halt_record;
 pub(in crate::node) mod inline_sync;
 pub(in crate::node) mod leader_wait;
 pub(in crate::node) mod log_holds;
+mod long_functions;
 pub(in crate::node) mod machine;
 pub(in crate::node) mod open;
 mod outbox_signal;
 pub(in crate::node) mod query_crashes;
 mod query_log;
 pub(in crate::node) mod raft_loop;
+pub(in crate::node) mod read_set;
 pub(in crate::node) mod read_time;
+pub(in crate::node) mod read_tracker;
 pub(in crate::node) mod recent;
 pub(in crate::node) mod recovery;
 pub(in crate::node) mod registry;
@@ -64,11 +69,13 @@ use crate::machine::view::View;
 use crate::node::metrics::MachineUsage;
 use crate::node::replica::applier::Applier;
 use crate::node::replica::backlog::{Backlog, ENTRY_OVERHEAD_BYTES};
+use crate::node::replica::calls::ReplicaCalls;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::outbox_signal::OutboxSignal;
 use crate::node::replica::query_crashes::QueryCrashes;
 use crate::node::replica::raft_loop::Waiter;
 use crate::node::replica::read_time::ReadClock;
+use crate::node::replica::read_tracker::{TrackerSlot, Written};
 use crate::node::replica::recent::Window;
 use crate::node::replica::workers::fairness::Pass;
 use crate::priority;
@@ -177,8 +184,11 @@ pub struct Replica {
     recent: Window,
     /// The machine's watchers on this node.
     hub: Arc<Hub>,
+    /// The read sets of its live queries.
+    pub(in crate::node) tracker: TrackerSlot,
     /// What the replica has applied since the node started, for the metrics.
     pub usage: Mutex<MachineUsage>,
+    pub(in crate::node) calls: ReplicaCalls,
     /// Wakes the task that serves the outbox while this replica leads.
     pub(in crate::node) outbox: OutboxSignal,
     pub(in crate::node) query_crashes: QueryCrashes,
@@ -186,7 +196,7 @@ pub struct Replica {
 
 thread_safe!(Replica: group, queue, taken, sweeps, heavy_until_ms, bytes_until_ms, has_long_commands, applier,
     read_state, applied, is_awaited, role, time, applied_term, halted, left_leadership_ms, missing_module,
-    backlog, exempt_until_ms, installs, forks, recent, hub, usage, query_crashes, outbox);
+    backlog, exempt_until_ms, installs, forks, recent, hub, tracker, usage, calls, query_crashes, outbox);
 
 /// Why a machine is not served here.
 #[derive(Clone)]
@@ -219,6 +229,7 @@ impl Replica {
             exempt_until_ms: AtomicU64::new(0),
             bytes_until_ms: AtomicU64::new(0),
             has_long_commands: AtomicBool::new(false),
+            calls: ReplicaCalls::new(&applier.machine, read_state.applied.index),
             applier: Mutex::new(applier),
             read_state: ArcSwap::from_pointee(read_state),
             applied: Notify::new(),
@@ -233,6 +244,7 @@ impl Replica {
             forks: AtomicU64::new(0),
             recent: Window::default(),
             hub,
+            tracker: TrackerSlot::default(),
             usage: Mutex::default(),
             outbox: OutboxSignal::default(),
             query_crashes: QueryCrashes::default(),
@@ -377,9 +389,17 @@ impl Replica {
     }
 
     /// Publishes the state after a batch to queries.
-    pub(super) fn publish(&self, read_state: ReadState) {
-        let term = read_state.term;
-        self.read_state.store(Arc::new(read_state));
+    pub(super) fn publish(&self, read_state: ReadState, written: Written) {
+        let (term, after, before) = (read_state.term, &read_state.applied, self.read_state());
+        // A fault may have kept the entry before this one from being published.
+        let is_continuous = after.index == before.applied.index.next()
+            && after.module == before.applied.module
+            && after.is_rolling_back == before.applied.is_rolling_back;
+        let (index, written) = match is_continuous {
+            true => (after.index, written),
+            false => (after.index.min(before.applied.index.next()), Written::Everything),
+        };
+        self.tracker.change(index, written, || self.read_state.store(Arc::new(read_state)));
         self.applied_term.fetch_max(term.0, Ordering::Release);
         self.applied.notify_waiters();
     }
@@ -555,6 +575,7 @@ impl Replica {
             Some(Halted { end: HaltEnd::Never, .. }) => now.clone(),
             _ => halted.clone(),
         });
+        self.tracker.change(Index(0), Written::Everything, || ());
         self.applied.notify_waiters();
         self.outbox.wake();
     }

@@ -1,18 +1,29 @@
 //! Queries of stored machines: in parallel, on the published view.
 
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::calls::{CallKind, QueryRun};
+use super::long_functions::LongFunctions;
 use super::machine::{answered, exhausted};
-use super::{ReadState, Replica, query_log};
+use super::read_set::{ReadSet, RecordingView};
+use super::{ReadState, Replica};
 use crate::error::Error;
 use crate::id::Digest;
 use crate::machine::call::CallState;
 use crate::machine::guest::{Ending, QueryView};
 use crate::machine::versions;
+use crate::machine::view::View;
 use crate::messages::QueryResponse;
+use crate::messages::live::LiveOutcome;
 use crate::native_kv::{self, KeyCounts};
+use crate::node::config::SHORT_QUERY_FUEL;
 use crate::node::module_cache::builtin::is_builtin_kv;
 use crate::node::module_cache::components::{MachineComponents, Pools};
 use crate::node::replica::context::NodeContext;
 use crate::wasm::Budget;
+use crate::wasm::instance::last_query_fuel;
 
 /// Runs the queries of one stored machine: in warm instances of its component, or without it if that is the
 /// `builtin:kv` of this release.
@@ -20,16 +31,44 @@ pub struct StoredQueries {
     pools: Pools,
     /// For `builtin:kv`.
     key_counts: KeyCounts,
+    long: LongFunctions,
+    /// The same for live queries, whose fresh instances need more fuel.
+    long_when_fresh: LongFunctions,
+}
+
+/// A live query, with the state that it reads.
+pub struct RecordedQuery {
+    pub state: Arc<ReadState>,
+    pub user: Arc<str>,
+    pub request: Bytes,
+    /// For a check, which is neither logged nor counted: how far its clock is ahead.
+    pub check_ahead_ms: Option<u64>,
+}
+
+/// The outcome of a live query, and what it depends on.
+pub struct RecordedOutcome {
+    pub outcome: LiveOutcome,
+    /// Whether it has asked for its user.
+    pub is_personal: bool,
+    pub reads: ReadSet,
+}
+
+/// The budget of a live query. Only the full one may block.
+#[derive(Clone, Copy)]
+pub enum LiveBudget {
+    Short(Budget),
+    Full(Budget),
 }
 
 impl StoredQueries {
     /// Queries of a machine with these components.
     pub fn new(components: MachineComponents) -> StoredQueries {
-        StoredQueries { pools: Pools::new(components), key_counts: KeyCounts::default() }
+        let (key_counts, long, long_when_fresh) = Default::default();
+        StoredQueries { pools: Pools::new(components), key_counts, long, long_when_fresh }
     }
 
     /// Runs a query of a user within `budget`. The name is empty if there is none. Returns `None` if the
-    /// component has no instance pool yet, or if the budget was too small.
+    /// component has no instance pool yet, or if the budget was too small, now or at the last call.
     pub fn query(
         &self,
         replica: &Replica,
@@ -38,17 +77,19 @@ impl StoredQueries {
         (user, request): (&str, &[u8]),
         budget: Budget,
     ) -> Result<Option<QueryResponse>, Error> {
-        check_whole(read_state)?;
-        let seen = seen(read_state, replica, context);
-        let ending = match read_state.applied.module {
-            Some(module) if is_builtin_kv(module) => self.query_natively(read_state, seen, request, budget),
-            module => match module.and_then(|module| self.pools.present(module)) {
-                Some(pool) => {
-                    logged(replica, pool.1.query(call_state(read_state, seen, user), seen, request, budget))
-                }
-                None => return Ok(None),
-            },
+        let (module, seen) = (module_of(read_state)?, seen(read_state, replica, context));
+        if is_builtin_kv(module) {
+            return finished(read_state, self.query_natively(read_state, seen, request, budget));
+        }
+        let Some(pool) = self.pools.present(module).filter(|_| !self.long.contains(request)) else {
+            return Ok(None);
         };
+        let run = QueryRun::begin(CallKind::Query, replica, context);
+        let (mut call_state, ending) =
+            pool.1.query(call_state(read_state, seen, user), seen, request, budget);
+        if !is_exhausted(&ending) {
+            run.end(&read_state.applied, (user, request), call_state.take_log_lines(), &ending);
+        }
         finished(read_state, ending)
     }
 
@@ -61,19 +102,70 @@ impl StoredQueries {
         budget: Budget,
     ) -> Result<QueryResponse, Error> {
         let read_state = replica.read_state();
-        check_whole(&read_state)?;
-        let module: Digest = read_state
-            .applied
-            .module
-            .ok_or_else(|| Error::Unavailable("the machine is being created".into()))?;
-        let ending = if is_builtin_kv(module) {
-            self.query_natively(&read_state, seen(&read_state, replica, context), request, budget)
-        } else {
-            let pool = self.pools.ready(module)?;
-            let seen = seen(&read_state, replica, context);
-            logged(replica, pool.1.query_fresh(call_state(&read_state, seen, user), seen, request, budget))
+        let module = module_of(&read_state)?;
+        let pool = (!is_builtin_kv(module)).then(|| self.pools.ready(module)).transpose()?;
+        let seen = seen(&read_state, replica, context);
+        let Some(pool) = pool else {
+            let ending = self.query_natively(&read_state, seen, request, budget);
+            return finished(&read_state, ending)?.ok_or_else(exhausted);
         };
-        finished(&read_state, ending)?.ok_or_else(exhausted)
+        let run = QueryRun::begin(CallKind::Query, replica, context);
+        let begin = || call_state(&read_state, seen, user);
+        // Only a fresh instance can show that the budget is too small.
+        let warm = self.long.contains(request).then(|| pool.1.query(begin(), seen, request, budget));
+        let warm = warm.filter(|(_, ending)| !is_exhausted(ending));
+        let (mut call_state, ending) =
+            warm.unwrap_or_else(|| pool.1.query_fresh(begin(), seen, request, budget));
+        self.long.set(request, !is_exhausted(&ending) && last_query_fuel() >= SHORT_QUERY_FUEL);
+        run.end(&read_state.applied, (user, request), call_state.take_log_lines(), &ending);
+        answered(&read_state.applied, ending)
+    }
+
+    /// Runs a live query, and records its reads. Returns `None` if a short attempt does not suffice.
+    ///
+    /// A cache would hide reads and the user, so the query gets a fresh instance, or no remembered counts.
+    pub fn query_recorded(
+        &self,
+        replica: &Replica,
+        context: &NodeContext,
+        RecordedQuery { state, user, request, check_ahead_ms }: &RecordedQuery,
+        attempt: LiveBudget,
+    ) -> Result<Option<RecordedOutcome>, Error> {
+        let (LiveBudget::Short(budget) | LiveBudget::Full(budget)) = attempt;
+        let (module, is_short) = (module_of(state)?, matches!(attempt, LiveBudget::Short(_)));
+        let recorder = Arc::new(RecordingView::new(state.view.clone()));
+        let view: Arc<dyn View> = recorder.clone();
+        let mut seen = seen(state, replica, context);
+        seen.time += check_ahead_ms.unwrap_or(0);
+        let is_final = |ending: &Ending| !is_short || !is_exhausted(ending);
+        let (ending, is_personal) = if is_builtin_kv(module) {
+            (
+                native_kv::query(&view, seen, &state.applied, request, budget.time(), &KeyCounts::default()),
+                false,
+            )
+        } else {
+            if is_short && (self.pools.present(module).is_none() || self.long_when_fresh.contains(request)) {
+                return Ok(None);
+            }
+            let (pool, run) = (self.pools.ready(module)?, QueryRun::begin(CallKind::Live, replica, context));
+            // Those who share the run must not learn the random bytes of its user's other queries.
+            let label = blake3::hash(request).to_string();
+            let call_state = CallState::for_query(view, seen, &state.applied).with_user(user);
+            let (mut call_state, ending) =
+                pool.1.query_fresh(call_state.with_random_label(label), seen, request, budget);
+            self.long_when_fresh.set(request, last_query_fuel() >= SHORT_QUERY_FUEL);
+            let is_personal = call_state.was_user_asked();
+            if is_final(&ending) && check_ahead_ms.is_none() {
+                let user = if is_personal { &**user } else { "" };
+                run.end(&state.applied, (user, &request[..]), call_state.take_log_lines(), &ending);
+            }
+            (ending, is_personal)
+        };
+        if !is_final(&ending) {
+            return Ok(None);
+        }
+        let outcome = answered(&state.applied, ending).map(|response| response.outcome);
+        Ok(Some(RecordedOutcome { outcome, is_personal, reads: recorder.finish() }))
     }
 
     fn query_natively(
@@ -94,9 +186,12 @@ impl StoredQueries {
     }
 }
 
-/// Fails if the state is partly rolled back.
-fn check_whole(read_state: &ReadState) -> Result<(), Error> {
-    if read_state.applied.is_rolling_back { Err(versions::rolling_back()) } else { Ok(()) }
+/// The module that answers queries of a state. Fails if the state is partly rolled back.
+fn module_of(read_state: &ReadState) -> Result<Digest, Error> {
+    if read_state.applied.is_rolling_back {
+        return Err(versions::rolling_back());
+    }
+    read_state.applied.module.ok_or_else(|| Error::Unavailable("the machine is being created".into()))
 }
 
 fn seen(read_state: &ReadState, replica: &Replica, context: &NodeContext) -> QueryView {
@@ -108,12 +203,8 @@ fn call_state(read_state: &ReadState, seen: QueryView, user: &str) -> CallState 
     CallState::for_query(read_state.view.clone(), seen, &read_state.applied).with_user(user)
 }
 
-/// Logs the lines of a query, unless it ran out of budget: it may run again with a larger one.
-fn logged(replica: &Replica, (mut call_state, ending): (CallState, Ending)) -> Ending {
-    if !matches!(ending, Ending::Exhausted(_)) {
-        query_log::write(replica.group, call_state.take_log_lines());
-    }
-    ending
+fn is_exhausted(ending: &Ending) -> bool {
+    matches!(ending, Ending::Exhausted(_))
 }
 
 /// The response to a query; `None` if its budget was too small.

@@ -2,6 +2,8 @@
 
 mod accounts;
 mod balance;
+mod calls;
+mod live;
 mod modules;
 mod outbox;
 mod rehearsal;
@@ -15,6 +17,8 @@ use prost::Message;
 
 pub use self::accounts::{AccountsAnswer, AccountsQuery};
 pub use self::balance::{LeaderMoves, LoadReport, Transfers};
+pub use self::calls::{CallLogPart, CallLogPosition, CallsAnswer, CallsQuery, FunctionCounts, QueryPosition};
+pub use self::live::{LiveCall, LivePoll, LiveRound, RelayedRound};
 pub use self::modules::{ModuleFinding, ModuleFindings, ModuleSurvey, SurveyStage};
 pub use self::outbox::{EntryQuery, OutboxAnswer, OutboxPart, OutboxQuery, SweepQuery};
 pub use self::rehearsal::{RehearsalAnswer, RehearsalCall, RehearsalOrder, RehearsalPoll, RehearsalStep};
@@ -54,7 +58,7 @@ pub struct RpcRequest {
     /// The method; `None` if a newer version sent one that is not known here.
     #[prost(
         oneof = "RpcMethod",
-        tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,20,21,22,23,24,25,26,27,28,29,40,41"
+        tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,20,21,22,23,24,25,26,27,28,29,40,41,43,45"
     )]
     pub question: Option<RpcMethod>,
 }
@@ -155,6 +159,12 @@ pub enum RpcMethod {
     /// Read tables from the receiver's replica, or from its snapshot. From cluster version 9 on.
     #[prost(message, tag = "41")]
     Tables(Box<TablesCall>),
+    /// Return the next round of a stream of live queries. From cluster version 9 on.
+    #[prost(message, tag = "43")]
+    Live(Box<LivePoll>),
+    /// Read the log or the figures of the calls at the receiver's replica. From cluster version 9 on.
+    #[prost(message, tag = "45")]
+    Calls(Box<CallsQuery>),
 }
 
 /// The parameters of [`RpcMethod::Leases`].
@@ -402,7 +412,7 @@ impl SnapshotOffer {
 #[derive(Clone, PartialEq, Message)]
 pub struct RpcResponse {
     /// The result; `None` if a newer version sent one that is not known here.
-    #[prost(oneof = "RpcResult", tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,40,41")]
+    #[prost(oneof = "RpcResult", tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,40,41,43,45")]
     pub answer: Option<RpcResult>,
 }
 
@@ -472,6 +482,12 @@ pub enum RpcResult {
     /// The tables of a machine, or some of their rows.
     #[prost(message, tag = "41")]
     Tables(Box<TablesAnswer>),
+    /// The changed answers of live queries.
+    #[prost(message, tag = "43")]
+    Live(RelayedRound),
+    /// The log or the figures of a replica's calls.
+    #[prost(message, tag = "45")]
+    Calls(Box<CallsAnswer>),
 }
 
 /// An error that is sent to another node.

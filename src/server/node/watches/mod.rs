@@ -220,14 +220,7 @@ impl WatchServer {
     ) -> Result<LocalWatch, Error> {
         let open = machine.serving()?;
         let replica = open.replica.clone();
-        let watches_max = replica.read_state().applied.settings.in_force().watches_max;
-        let permit = open.watches.take_up_to(1, watches_max).map_err(|watches| {
-            Error::LimitReached(format!(
-                "this node serves {watches} watches of the machine {:?}, the limit is {watches_max}: end \
-                 some, use another node, or raise the machine's setting `watches_max`",
-                machine.record.name
-            ))
-        })?;
+        let permit = open.count_watch(&machine.record.name)?;
         let first = self.first_revision(&replica, from).await?;
         let watcher = Watcher::new(replica.hub().clone(), selection, first);
         let asker = watcher.asker();

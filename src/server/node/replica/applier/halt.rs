@@ -16,6 +16,7 @@ use crate::node::replica::consistency_check::HashMismatch;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::halt_record::HaltRecord;
 use crate::node::replica::raft_loop::RaftRequest;
+use crate::node::replica::read_tracker::Written;
 use crate::node::replica::replay_source::ReplaySource;
 use crate::node::replica::{HaltEnd, Replica};
 use crate::raft::{Input, SnapshotHead};
@@ -225,7 +226,8 @@ impl Applier {
             on_change(Changed::All)?;
         }
         let runs = self.rebuild_instance(replica, context);
-        self.publish_at(replica, snapshot.term, false, context);
+        replica.calls.skip_to(snapshot.index);
+        self.publish_at(replica, snapshot.term, false, Written::Everything, context);
         if runs {
             replica.serve_again();
             context.raft_loop.send(RaftRequest::Input(Input::Halted { group: self.group, halted: false }));

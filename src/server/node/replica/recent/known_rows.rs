@@ -18,6 +18,7 @@ use crate::machine::resident::Halt;
 use crate::machine::stored::Stored;
 use crate::machine::view::{Direction, MemoryView, Span, Table, View, Visitor};
 use crate::node::replica::machine::halt_error;
+use crate::node::replica::read_set::{scan_narrowed, successor};
 
 /// The memory for the rows of one crash.
 const BYTES_MAX: usize = 4 << 20;
@@ -131,11 +132,6 @@ fn reaches(known: Option<&[u8]>, end: Option<&[u8]>) -> bool {
     known.is_none_or(|known| end.is_some_and(|end| end <= known))
 }
 
-/// The first key after `key`.
-fn successor(key: &[u8]) -> Vec<u8> {
-    [key, &[0]].concat()
-}
-
 impl View for KnownRows {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
         self.span_of(table, key).ok_or_else(|| self.unknown(key))?;
@@ -224,18 +220,11 @@ impl View for ReadRecorder {
         if span.end.is_some_and(|end| end <= span.start) {
             return Ok(());
         }
-        let (mut start, mut end) = (span.start.to_vec(), span.end.map(<[u8]>::to_vec));
         let mut fits = Ok(());
-        self.view.scan(table, span, direction, &mut |key, value| {
+        let (start, end) = scan_narrowed(&*self.view, (table, span, direction), &mut |key, value| {
             self.known.lock().add_row(table, key, value);
             fits = self.check_size();
-            let flow = if fits.is_ok() { visit(key, value) } else { ControlFlow::Break(()) };
-            match direction {
-                Direction::Forward if flow.is_break() => end = Some(successor(key)),
-                Direction::Backward if flow.is_break() => start = key.to_vec(),
-                _ => {}
-            }
-            flow
+            if fits.is_ok() { visit(key, value) } else { ControlFlow::Break(()) }
         })?;
         self.known.lock().add_span(table, start, end);
         fits

@@ -1,0 +1,38 @@
+//! The gRPC service `LiveQueries`.
+
+use std::sync::Arc;
+
+use futures_util::{StreamExt, stream};
+use tonic::codegen::BoxStream;
+use tonic::{Request, Response};
+
+use crate::api::auth::Caller;
+use crate::api::live::{CallInput, LiveStream, StreamCall, StreamRequest};
+use crate::api::{GrpcResult, ServiceContext, refused};
+use crate::id::Index;
+use crate::proto::live::v1::live_queries_server::LiveQueries;
+use crate::proto::live::v1::{Call, SubscribeRequest, SubscribeResponse};
+
+/// Implements the gRPC service `LiveQueries`.
+pub struct LiveService(pub Arc<ServiceContext>);
+
+#[tonic::async_trait]
+impl LiveQueries for LiveService {
+    type SubscribeStream = BoxStream<SubscribeResponse>;
+
+    async fn subscribe(&self, request: Request<SubscribeRequest>) -> GrpcResult<Self::SubscribeStream> {
+        let caller = Caller::of(request.extensions());
+        let SubscribeRequest { machine, calls, after, min_index } = request.into_inner();
+        let convert = |Call { request, hash, refresh_ms }| {
+            // A copy, so that the stream does not keep the buffer of its request.
+            StreamCall { input: CallInput::Bytes(request.to_vec().into()), hash, refresh_ms }
+        };
+        let calls = calls.into_iter().map(convert).collect();
+        let request = StreamRequest { machine, calls, after, min_index: Index(min_index) };
+        let (open, first) = LiveStream::open(&self.0, caller, request, None).await.map_err(refused)?;
+        let rest = stream::try_unfold(open, |mut open| async move {
+            open.next().await.map(|update| Some((SubscribeResponse::from(update), open))).map_err(refused)
+        });
+        Ok(Response::new(Box::pin(stream::iter([Ok(first.into())]).chain(rest))))
+    }
+}

@@ -1,0 +1,75 @@
+//! Runs one live query on a given state, within the budgets and permits of ordinary queries.
+
+use std::sync::Arc;
+
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::LiveServer;
+use crate::error::Error;
+use crate::messages::World;
+use crate::node::background;
+use crate::node::replica::machine::{Machine, QueryExecutor, exhausted};
+use crate::node::replica::read_set::ReadSet;
+use crate::node::replica::stored_queries::{LiveBudget, RecordedOutcome, RecordedQuery};
+
+/// Keeps other queries from moving a resident machine's instance past the state that the caller reads next.
+pub async fn reserve_resident(machine: &Machine) -> Result<Option<OwnedSemaphorePermit>, Error> {
+    match machine.world {
+        World::Resident => Ok(machine.serving()?.long_queries.clone().acquire_owned().await.ok()),
+        World::Stored => Ok(None),
+    }
+}
+
+impl LiveServer {
+    /// Runs a query. For a resident machine, the caller has called [`reserve_resident`].
+    ///
+    /// # Errors
+    /// Those of this node. A crash of the guest is the outcome.
+    pub(super) async fn execute(
+        &self,
+        machine: &Arc<Machine>,
+        query: RecordedQuery,
+    ) -> Result<RecordedOutcome, Error> {
+        self.context.inline_sync.interrupt();
+        match self.attempt(machine, query).await? {
+            RecordedOutcome { outcome: Err(why), .. } if !matches!(why, Error::Guest(_)) => {
+                let why = self.lifecycle.stop_after_fault(why);
+                Err(Error::Unavailable(format!("cannot run a live query: {why}")))
+            }
+            recording => Ok(recording),
+        }
+    }
+
+    async fn attempt(&self, machine: &Arc<Machine>, query: RecordedQuery) -> Result<RecordedOutcome, Error> {
+        let (open, mut of_machine) = (machine.serving()?, None);
+        if let QueryExecutor::Stored(queries) = &open.queries {
+            let short = LiveBudget::Short(self.config.short_query_budget());
+            if let Some(recording) = queries.query_recorded(&open.replica, &self.context, &query, short)? {
+                return Ok(recording);
+            }
+            of_machine = open.long_queries.clone().acquire_owned().await.ok();
+        }
+        let _of_node = self.router.long_queries.acquire().await;
+        let gives_way = machine.world == World::Stored
+            && self.context.fairness.has_light_neighbour(machine.record.group(), self.now_ms());
+        let (machine, context) = (machine.clone(), self.context.clone());
+        let full = LiveBudget::Full(self.config.query_budget());
+        let run = move || {
+            // The query goes on if its stream is closed, so it keeps the permit.
+            let (open, _of_machine) = (machine.serving()?, of_machine);
+            match &open.queries {
+                QueryExecutor::Stored(queries) => {
+                    queries.query_recorded(&open.replica, &context, &query, full)?.ok_or_else(exhausted)
+                }
+                QueryExecutor::Resident(resident) => {
+                    let (outcome, is_personal) = resident.query_live(&open.replica, &context, &query);
+                    Ok(RecordedOutcome { outcome, is_personal, reads: ReadSet::default() })
+                }
+            }
+        };
+        match gives_way {
+            true => background::run("query", run).await?,
+            false => background::blocking("a query", run).await?,
+        }
+    }
+}

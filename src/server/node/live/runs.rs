@@ -1,0 +1,285 @@
+//! The runs of one replica's live queries. Equal calls share a run, finished or not, unless it asks for its
+//! user. A run lives as long as a stream holds it.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+use tokio::task::JoinHandle;
+
+use super::time_checks::TimeChecks;
+use super::{LiveServer, no_memory};
+use crate::error::Error;
+use crate::id::Index;
+use crate::limit::Permit;
+use crate::machine::batch::AppliedState;
+use crate::messages::live::LiveAnswer;
+use crate::node::module_cache::builtin;
+use crate::node::replica::Replica;
+use crate::node::replica::machine::Machine;
+use crate::node::replica::read_tracker::{PinnedState, ReadTracker, TrackedReads};
+use crate::node::replica::stored_queries::{RecordedOutcome, RecordedQuery};
+use crate::time;
+
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+/// How many runs of one query can be found. Slow subscribers may hold older ones.
+const FINDABLE_MAX: usize = 4;
+/// How many subscribers report a crash that they share: a guard counts the users that it affects.
+const CRASH_REPORTS_MAX: u32 = 8;
+
+/// One execution of a query.
+pub struct LiveRun {
+    pub request: Bytes,
+    pub user: Arc<str>,
+    /// Whether it has asked for its user.
+    pub is_personal: bool,
+    pub answer: LiveAnswer,
+    pub reads: TrackedReads,
+    /// When it ended, on the node's clock.
+    pub at_ms: u64,
+    /// Its memory, with the read set.
+    pub bytes: usize,
+    crash_reports: AtomicU32,
+    _memory: Permit,
+}
+
+/// A call of one stream.
+pub struct SubscribedCall {
+    pub request: Bytes,
+    pub digest: blake3::Hash,
+    pub user: Arc<str>,
+    pub refresh_ms: Option<u64>,
+    pub run: Option<Arc<LiveRun>>,
+}
+
+impl SubscribedCall {
+    fn key(&self, is_personal: bool) -> RunKey {
+        (self.digest, is_personal.then(|| self.user.clone()))
+    }
+
+    fn was_personal(&self) -> bool {
+        self.run.as_ref().is_some_and(|run| run.is_personal)
+    }
+
+    /// When the call wants a newer run. One that has failed is left to writes and time checks.
+    pub fn refresh_at_ms(&self, run: &LiveRun) -> Option<u64> {
+        self.refresh_ms.filter(|_| run.answer.outcome.is_ok()).map(|refresh_ms| run.at_ms + refresh_ms)
+    }
+
+    fn accepts(&self, run: &LiveRun, index: Index, now_ms: u64) -> bool {
+        run.reads.holds_at(index) && self.refresh_at_ms(run).is_none_or(|due_ms| now_ms < due_ms)
+    }
+}
+
+/// The hash of a request, with the user of a personal run.
+type RunKey = (blake3::Hash, Option<Arc<str>>);
+
+struct PendingRun {
+    pinned: Arc<PinnedState>,
+    run: OnceCell<Arc<LiveRun>>,
+}
+
+/// The runs of one key, the newest first.
+#[derive(Default)]
+struct RunsOfKey {
+    finished: Vec<Weak<LiveRun>>,
+    pending: Vec<Weak<PendingRun>>,
+}
+
+#[derive(Default)]
+struct RunIndex {
+    keys: HashMap<RunKey, RunsOfKey>,
+    /// At this size, the keys without runs are removed.
+    sweep_at: usize,
+}
+
+impl RunIndex {
+    fn entry(&mut self, key: RunKey) -> &mut RunsOfKey {
+        let prune = |runs: &mut RunsOfKey| {
+            runs.finished.retain(|run| run.strong_count() > 0);
+            runs.pending.retain(|run| run.strong_count() > 0);
+            !runs.finished.is_empty() || !runs.pending.is_empty()
+        };
+        if self.keys.len() >= self.sweep_at {
+            self.keys.retain(|_, runs| prune(runs));
+            self.sweep_at = 2 * self.keys.len() + 16;
+        }
+        let runs = self.keys.entry(key).or_default();
+        prune(runs);
+        runs
+    }
+
+    fn find(&self, call: &SubscribedCall, index: Index, now_ms: u64) -> Option<Arc<LiveRun>> {
+        let keys = [true, false].into_iter().filter_map(|is_personal| self.keys.get(&call.key(is_personal)));
+        let mut runs = keys.flat_map(|runs| &runs.finished).filter_map(Weak::upgrade);
+        runs.find(|run| call.accepts(run, index, now_ms))
+    }
+
+    /// The pending run of a key at a state, which is added if there is none.
+    fn join(&mut self, key: RunKey, pinned: &Arc<PinnedState>) -> Arc<PendingRun> {
+        let all = &mut self.entry(key).pending;
+        let fits = |it: &Arc<PendingRun>| it.pinned.index() == pinned.index() && !it.run.initialized();
+        all.iter().filter_map(Weak::upgrade).find(fits).unwrap_or_else(|| {
+            let pending = Arc::new(PendingRun { pinned: pinned.clone(), run: OnceCell::new() });
+            all.insert(0, Arc::downgrade(&pending));
+            pending
+        })
+    }
+}
+
+/// The runs of a replica. Its subscriptions own it together.
+pub struct SharedRuns {
+    pub server: Arc<LiveServer>,
+    pub machine: Arc<Machine>,
+    pub replica: Arc<Replica>,
+    /// The state on which the latest run began.
+    pub latest: Mutex<AppliedState>,
+    tracker: Arc<ReadTracker>,
+    index: Mutex<RunIndex>,
+    checks: Arc<TimeChecks>,
+    tasks: [JoinHandle<()>; 2],
+}
+
+impl SharedRuns {
+    /// Finds the runs of a machine's replica, or starts to keep them.
+    pub fn of(server: &Arc<LiveServer>, machine: &Arc<Machine>) -> Result<Arc<SharedRuns>, Error> {
+        let replica = machine.serving()?.replica.clone();
+        let mut replicas = server.replicas.lock();
+        let known = replicas.get(&replica.group).and_then(Weak::upgrade);
+        let runs = match &known {
+            Some(known) if Arc::ptr_eq(&known.replica, &replica) => Ok(known.clone()),
+            // It must not take the place of its successor.
+            _ if replica.ended() => Err(Error::NotLeader { leader: None }),
+            _ => {
+                let runs = Arc::new(SharedRuns::start(server.clone(), machine.clone(), replica));
+                replicas.insert(runs.replica.group, Arc::downgrade(&runs));
+                Ok(runs)
+            }
+        };
+        // Dropping `known` may take the lock.
+        drop(replicas);
+        runs
+    }
+
+    fn start(server: Arc<LiveServer>, machine: Arc<Machine>, replica: Arc<Replica>) -> SharedRuns {
+        let (tracker, checks) = (replica.tracker.start(time::seed()), Arc::new(TimeChecks::default()));
+        let waker = tracker.clone();
+        let tasks = [
+            server.lifecycle.spawn(async move { waker.wake_subscribers().await }),
+            server.lifecycle.spawn(checks.clone().run(server.clone(), machine.clone())),
+        ];
+        let (latest, index) = Default::default();
+        SharedRuns { server, machine, replica, latest, tracker, index, checks, tasks }
+    }
+
+    /// Chooses the state of a round, at `floor` or later. Under steady writes each subscriber would find
+    /// another state published, so one at which an outdated call is running already comes first.
+    pub fn choose_state(&self, calls: &[SubscribedCall], floor: Index) -> Arc<PinnedState> {
+        let index = self.index.lock();
+        let outdated = calls.iter().filter(|call| call.run.as_ref().is_some_and(|it| it.reads.is_outdated()));
+        let keys = outdated.filter_map(|call| index.keys.get(&call.key(call.was_personal())));
+        let pending = keys.flat_map(|runs| &runs.pending).filter_map(Weak::upgrade);
+        match pending.max_by_key(|pending| pending.pinned.index()) {
+            Some(pending) if pending.pinned.index() >= floor => pending.pinned.clone(),
+            _ => Arc::new(self.tracker.pin(|| self.replica.read_state())),
+        }
+    }
+
+    /// A finished run that answers a call at `index`.
+    pub fn find(&self, call: &SubscribedCall, index: Index) -> Option<Arc<LiveRun>> {
+        let now_ms = self.server.now_ms();
+        let own = call.run.clone().filter(|run| call.accepts(run, index, now_ms));
+        own.or_else(|| self.index.lock().find(call, index, now_ms))
+    }
+
+    /// Runs a call at a state, or waits for an equal one.
+    pub async fn run(&self, call: &SubscribedCall, pinned: &Arc<PinnedState>) -> Result<Arc<LiveRun>, Error> {
+        let mut is_personal = call.was_personal();
+        loop {
+            let pending = {
+                let mut index = self.index.lock();
+                if let Some(run) = index.find(call, pinned.index(), self.server.now_ms()) {
+                    return Ok(run);
+                }
+                index.join(call.key(is_personal), pinned)
+            };
+            let run = pending.run.get_or_try_init(|| self.execute(call, pinned)).await?;
+            if !run.is_personal || run.user == call.user {
+                return Ok(run.clone());
+            }
+            is_personal = true;
+        }
+    }
+
+    async fn execute(&self, call: &SubscribedCall, pinned: &PinnedState) -> Result<Arc<LiveRun>, Error> {
+        let (server, user, request) = (&self.server, call.user.clone(), call.request.clone());
+        let state = pinned.state.clone();
+        *self.latest.lock() = state.applied;
+        let query =
+            RecordedQuery { state, user: user.clone(), request: request.clone(), check_ahead_ms: None };
+        let RecordedOutcome { outcome, is_personal, reads } = server.execute(&self.machine, query).await?;
+        server.context.metrics.live.runs.inc();
+        let answer = limited(LiveAnswer::new(0, outcome));
+        let bytes = size_of::<LiveRun>() + request.len() + answer.size_bytes() + reads.size_bytes();
+        let _memory = server
+            .memory
+            .take(bytes)
+            .map_err(|used| Error::Overloaded(no_memory(used, server.memory.max())))?;
+        let (reads, at_ms, crash_reports) = (pinned.track(reads), server.now_ms(), AtomicU32::new(0));
+        let run = Arc::new(LiveRun {
+            request,
+            user,
+            is_personal,
+            answer,
+            reads,
+            at_ms,
+            bytes,
+            crash_reports,
+            _memory,
+        });
+        // Its keys expire by writes, and the revision in its headers would fail every check.
+        let is_kv = pinned.state.applied.module.is_some_and(|it| builtin::is_kv(&server.catalog.load(), it));
+        if !is_kv || run.answer.outcome.is_err() {
+            self.checks.add(&run);
+        }
+        let mut index = self.index.lock();
+        let finished = &mut index.entry(call.key(is_personal)).finished;
+        finished.truncate(FINDABLE_MAX - 1);
+        finished.insert(0, Arc::downgrade(&run));
+        Ok(run)
+    }
+
+    /// Reports the answer that `user` receives, if it is a crash.
+    pub fn report_crash(&self, run: &LiveRun, applied: &AppliedState, user: &str) {
+        if let Err(why @ Error::Guest(_)) = &run.answer.outcome
+            && run.crash_reports.fetch_add(1, Ordering::Relaxed) < CRASH_REPORTS_MAX
+        {
+            self.server.commands.report_failure(&self.machine, applied, user, why);
+        }
+    }
+}
+
+impl Drop for SharedRuns {
+    fn drop(&mut self) {
+        self.tasks.iter().for_each(JoinHandle::abort);
+        let mut replicas = self.server.replicas.lock();
+        if replicas.get(&self.replica.group).is_some_and(|runs| runs.strong_count() == 0) {
+            replicas.remove(&self.replica.group);
+        }
+    }
+}
+
+/// Replaces an answer that is too large with an error.
+pub fn limited(answer: LiveAnswer) -> LiveAnswer {
+    let bytes = answer.size_bytes();
+    if bytes <= ANSWER_BYTES_MAX {
+        return answer;
+    }
+    let why = format!(
+        "the answer has {bytes} bytes, the limit for a live query is {ANSWER_BYTES_MAX}: ask for one page"
+    );
+    LiveAnswer::new(answer.call, Err(Error::TooLarge(why)))
+}

@@ -1,0 +1,177 @@
+//! The rounds of one stream on this node's replica.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+
+use super::LiveServer;
+use super::execution::reserve_resident;
+use super::runs::{SharedRuns, SubscribedCall};
+use crate::error::Error;
+use crate::id::Index;
+use crate::limit::Permit;
+use crate::machine::batch::AppliedState;
+use crate::machine::versions;
+use crate::messages::Consistency;
+use crate::messages::live::LiveAnswer;
+use crate::node::replica::machine::Machine;
+use crate::node::rpc::{LiveCall, LivePoll, LiveRound};
+
+/// The limit on all answers of a stream together.
+const ANSWERS_BYTES_MAX: usize = 4 << 20;
+/// Once the runs of a stream take this much memory, its further calls do not run.
+const MEMORY_BYTES_MAX: usize = 8 << 20;
+
+/// The calls of a stream, with their latest runs.
+pub struct LocalSubscription {
+    runs: Arc<SharedRuns>,
+    calls: Vec<SubscribedCall>,
+    /// The index of the last round.
+    index: Index,
+    /// Counts the stream as one of the machine's watches.
+    pub permit: Option<Permit>,
+}
+
+impl LocalSubscription {
+    /// Subscribes, and waits until the replica has the state that the first round must see.
+    pub async fn begin(
+        server: &Arc<LiveServer>,
+        machine: &Arc<Machine>,
+        poll: &LivePoll,
+    ) -> Result<LocalSubscription, Error> {
+        let open = machine.serving()?;
+        let (replica, permit) = (&open.replica, Some(open.count_watch(&machine.record.name)?));
+        let is_behind = |after| replica.read_state().applied.index.0 < after;
+        if poll.after.is_none_or(is_behind) {
+            server.router.wait_consistent(replica, Consistency::Linearizable).await?;
+        }
+        // If it is still behind, the indexes are from another history, such as a later copy of the disk.
+        if !poll.after.is_some_and(is_behind) {
+            server.router.wait_applied(replica, Index(poll.min_index)).await?;
+        }
+        let user: Arc<str> = poll.user.as_str().into();
+        let subscribe = |call: &LiveCall| SubscribedCall {
+            // A run must not keep the whole message that its request came in.
+            request: call.request.to_vec().into(),
+            digest: blake3::hash(&call.request),
+            user: user.clone(),
+            refresh_ms: call.refresh_ms,
+            run: None,
+        };
+        let calls = poll.calls.iter().map(subscribe).collect();
+        Ok(LocalSubscription { runs: SharedRuns::of(server, machine)?, calls, index: Index(0), permit })
+    }
+
+    /// Waits until an answer may have changed, at most until `deadline_ms` on the node's clock. Cancel safe.
+    pub async fn changed(&self, deadline_ms: u64) {
+        let refreshes = self.calls.iter().filter_map(|call| call.refresh_at_ms(call.run.as_ref()?));
+        let wait_ms = refreshes.fold(deadline_ms, u64::min).saturating_sub(self.runs.server.now_ms());
+        let mut outdated = FuturesUnordered::new();
+        for call in &self.calls {
+            outdated.extend(call.run.as_ref().map(|run| run.reads.outdated()));
+        }
+        tokio::select! {
+            Some(()) = outdated.next() => {}
+            () = tokio::time::sleep(Duration::from_millis(wait_ms)) => {}
+        }
+    }
+
+    /// Brings all calls to one recent state, and returns the answers whose hashes differ from the poll's.
+    pub async fn round(&mut self, poll: &LivePoll) -> Result<LiveRound, Error> {
+        let result = self.advance(poll).await;
+        // After the runs, so that a later halt finds their read sets.
+        if let Some(why) = self.runs.replica.halted() {
+            return Err(Error::Unavailable(format!("the machine is not served on this node: {why}")));
+        }
+        let applied = result?;
+        let module =
+            applied.module.ok_or_else(|| Error::Unavailable("the machine is being created".into()))?;
+        let answers = if has_module(&applied, poll) { self.changes(poll, &applied) } else { Vec::new() };
+        self.index = applied.index;
+        Ok(LiveRound { index: applied.index, revision: applied.revision, module, answers })
+    }
+
+    async fn advance(&mut self, poll: &LivePoll) -> Result<AppliedState, Error> {
+        let runs = self.runs.clone();
+        let published = runs.replica.read_state().applied.index;
+        if runs.machine.is_read_elsewhere() || published < self.index {
+            return Err(Error::NotLeader { leader: None });
+        }
+        // A resident machine's streams take turns, and one of them may have run these calls meanwhile.
+        let reserved = reserve_resident(&runs.machine).await?;
+        let latest = *runs.latest.lock();
+        if reserved.is_some() && latest.index >= published && self.adopt_runs_at(latest.index) {
+            return Ok(latest);
+        }
+        let pinned = runs.choose_state(&self.calls, self.index.next());
+        if pinned.state.applied.is_rolling_back {
+            return Err(versions::rolling_back());
+        }
+        if has_module(&pinned.state.applied, poll) {
+            let (mut has_run, mut bytes) = (false, 0);
+            for call in &mut self.calls {
+                if bytes > MEMORY_BYTES_MAX {
+                    call.run = None;
+                    continue;
+                }
+                let found = runs.find(call, pinned.index());
+                if found.is_none() && std::mem::replace(&mut has_run, true) {
+                    tokio::task::yield_now().await;
+                }
+                let run = match found {
+                    Some(run) => run,
+                    None => Box::pin(runs.run(call, &pinned)).await?,
+                };
+                bytes += call.run.insert(run).bytes;
+            }
+        }
+        Ok(pinned.state.applied)
+    }
+
+    /// Takes finished runs, if all calls have one at `index`.
+    fn adopt_runs_at(&mut self, index: Index) -> bool {
+        let found: Option<Vec<_>> = self.calls.iter().map(|call| self.runs.find(call, index)).collect();
+        let Some(found) = found else { return false };
+        self.calls.iter_mut().zip(found).for_each(|(call, run)| call.run = Some(run));
+        true
+    }
+
+    fn changes(&self, poll: &LivePoll, applied: &AppliedState) -> Vec<LiveAnswer> {
+        let (mut room, mut changes) = (ANSWERS_BYTES_MAX, Vec::new());
+        for (position, (call, known)) in self.calls.iter().zip(&poll.calls).enumerate() {
+            let run = call.run.as_ref().filter(|run| run.answer.size_bytes() <= room);
+            room -= run.map_or(0, |run| run.answer.size_bytes());
+            let answer = if let Some(run) = run { &run.answer } else { &no_room() };
+            if answer.hash != known.hash {
+                if let Some(run) = run {
+                    self.runs.report_crash(run, applied, &call.user);
+                }
+                changes.push(LiveAnswer { call: position, ..answer.clone() });
+            }
+        }
+        changes
+    }
+
+    /// Keeps the current runs until `deadline_ms`, for a stream that will subscribe again.
+    pub async fn linger(mut self, deadline_ms: u64) {
+        self.calls.iter_mut().for_each(|call| call.refresh_ms = None);
+        while !self.calls.is_empty() && self.runs.server.now_ms() < deadline_ms {
+            self.changed(deadline_ms).await;
+            self.calls.retain(|call| call.run.as_ref().is_some_and(|run| !run.reads.is_outdated()));
+        }
+    }
+}
+
+fn has_module(applied: &AppliedState, poll: &LivePoll) -> bool {
+    applied.module.is_some_and(|module| poll.module == module.0)
+}
+
+fn no_room() -> LiveAnswer {
+    let why = format!(
+        "with this call, the stream exceeds {ANSWERS_BYTES_MAX} bytes of answers, or {MEMORY_BYTES_MAX} with \
+         the keys that they read: ask for less, or use several streams"
+    );
+    LiveAnswer::new(0, Err(Error::TooLarge(why)))
+}
