@@ -62,6 +62,7 @@ pub use self::{
     node::watches::Watch,
     service::{Service, ServiceOptions},
 };
+pub use statehouse_internal_client::client::{LiveQueries, LiveQuery};
 
 #[doc(inline)]
 pub use statehouse_internal_core::kv;

@@ -1,6 +1,7 @@
 //! `statehouse call`: calls a function of a typed machine.
 
 use std::ffi::OsString;
+use std::time::Duration;
 
 use anyhow::bail;
 use base64::Engine;
@@ -8,8 +9,9 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Args;
 
 use super::query::Freshness;
-use super::{Global, Usage, output, payload, typed};
+use super::{AlreadyPrinted, Global, Usage, dev, duration, output, payload, typed};
 use crate::client::{Client, SessionOptions};
+use crate::error::Error;
 use crate::interface::{Function, FunctionKind, Type};
 use crate::machine::outcome::Outcome;
 use crate::messages::{Applied, Consistency};
@@ -29,6 +31,8 @@ use crate::toolchain::terminal::text;
         statehouse call bank transfer source=A target=B amount=30\n  \
         statehouse call bank deposit A 100 --idempotency-key order-4711\n  \
         statehouse call bank balance A --consistency local\n  \
+        statehouse call bank balance A --watch\n  \
+        statehouse call shop my-orders --as ann\n  \
         statehouse call db execute --file sql=schema.sql\n  \
         statehouse call shop order --arguments @order.json"
 )]
@@ -52,6 +56,18 @@ pub struct CallCommand {
     /// default)
     #[arg(long, value_name = "KEY")]
     idempotency_key: Option<String>,
+    /// Keep a query live: print its answer again whenever it changes. Refusals and crashes are printed too
+    #[arg(long, conflicts_with = "idempotency_key")]
+    watch: bool,
+    /// With --watch, exit after this many answers, with the exit code of the last one
+    #[arg(long, value_name = "COUNT", requires = "watch", value_parser = clap::value_parser!(u64).range(1..))]
+    limit: Option<u64>,
+    /// With --watch, also run the query at this interval, such as 500ms
+    #[arg(long, value_name = "TIME", requires = "watch", value_parser = duration::timeout)]
+    refresh: Option<Duration>,
+    /// Call as this end user of the login for development (`statehouse dev`, `statehouse module dev`)
+    #[arg(long = "as", value_name = "NAME")]
+    as_user: Option<String>,
     #[command(flatten)]
     freshness: Freshness,
 }
@@ -82,7 +98,7 @@ impl CallCommand {
     pub async fn run(self, global: &Global) -> anyhow::Result<()> {
         let consistency = self.freshness.consistency()?;
         let object = self.arguments.as_ref().map(|argument| payload::read(argument, false)).transpose()?;
-        let client = global.client()?;
+        let client = self.client(global).await?;
         let is_local = matches!(consistency, Consistency::Local { .. });
         let interface = typed::interface(&client, &self.machine, is_local).await?;
         let (kind, function) = interface.function(&self.function).map_err(|why| self.mismatch(why))?;
@@ -95,6 +111,15 @@ impl CallCommand {
             output::notice(format_args!("warning: {warning}"));
         }
         let (applied, reason) = match kind {
+            FunctionKind::Command if self.watch => {
+                bail!(Usage(format!("`{}` is a command: only a query takes --watch", function.name)));
+            }
+            FunctionKind::Query if self.watch && consistency != Consistency::Linearizable => {
+                bail!(Usage("a live query begins with a linearizable read: leave out --consistency".into()));
+            }
+            FunctionKind::Query if self.watch => {
+                return self.follow(global, &client, function, request).await;
+            }
             FunctionKind::Command if consistency != Consistency::Linearizable => {
                 bail!(Usage(format!("`{}` is a command: leave out --consistency", function.name)));
             }
@@ -114,6 +139,57 @@ impl CallCommand {
         };
         let at = (applied.index, applied.revision);
         typed::print_outcome(function, &applied.outcome, reason.as_deref(), at, global.json)
+    }
+
+    async fn client(&self, global: &Global) -> anyhow::Result<Client> {
+        let Some(name) = self.as_user.clone() else { return global.client() };
+        let anonymous = global.anonymous()?;
+        if !self.watch {
+            let token = dev::token_for(&anonymous, &name).await?;
+            return Ok(anonymous.with_token(&token)?);
+        }
+        // A stream outlasts its token.
+        Ok(anonymous.clone().with_token_source(move || {
+            let (anonymous, name) = (anonymous.clone(), name.clone());
+            let convert =
+                |why: anyhow::Error| why.downcast().unwrap_or_else(|why| Error::Invalid(format!("{why:#}")));
+            async move { dev::token_for(&anonymous, &name).await.map_err(convert) }
+        }))
+    }
+
+    /// Prints the answers of a live query.
+    async fn follow(
+        &self,
+        global: &Global,
+        client: &Client,
+        function: &Function,
+        request: Vec<u8>,
+    ) -> anyhow::Result<()> {
+        let (mut live, mut left) = (client.live(&self.machine).subscribe(request, self.refresh), self.limit);
+        while let Some(response) = live.next().await {
+            left = left.map(|left| left - 1);
+            let (printed, is_answer) = match response {
+                Ok(response) => {
+                    let (at, is_answer) = ((response.index, response.revision), response.outcome.is_ok());
+                    (
+                        typed::print_outcome(function, &response.outcome.into(), None, at, global.json),
+                        is_answer,
+                    )
+                }
+                Err(why @ Error::Guest(_)) => (Err(why.into()), false),
+                Err(why) => return Err(why.into()),
+            };
+            match printed {
+                last if left == Some(0) => return last,
+                // The output is closed.
+                Err(why) if is_answer => return Err(why),
+                Err(why) if !why.is::<AlreadyPrinted>() => {
+                    output::notice(output::printable_lines(&format!("{why:#}")))
+                }
+                _ => {}
+            }
+        }
+        bail!("the live query has ended")
     }
 
     /// Returns the reason of a refusal that comes from an index or a count, and prints the remedy.

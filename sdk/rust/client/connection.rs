@@ -1,4 +1,4 @@
-//! Typed calls and watches on top of `statehouse::Client`, which does failover, retries and resuming.
+//! Typed calls, live queries and watches on top of `statehouse::Client`, which does failover, retries and resuming.
 //!
 //! Every generated client has a copy of this file.
 
@@ -10,12 +10,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use statehouse::Client;
 use statehouse::client::{AutoSession, ClientWatch, KeptLease, SessionOptions};
 use statehouse::error::Error;
 use statehouse::id::{Index, Revision};
 use statehouse::machine::outcome::{HostCode, Outcome, Refusal};
 use statehouse::node::types::{Applied, Consistency, KeySpan, WatchSpec, Watched};
+use statehouse::{Client, LiveQueries, LiveQuery, QueryResponse};
 use statehouse_codec::{Mode, Object, Type, decode, encode_call};
 
 /// The code of a refusal whose message is the JSON of a typed error.
@@ -126,18 +126,25 @@ fn read<T: Type, E: Type>(applied: Applied, reason: Option<String>) -> Result<An
     }
 }
 
-/// A connection to one machine. Clones share their session.
+fn read_response<T: Type, E: Type>(response: QueryResponse) -> Result<Answer<T>, CallError<E>> {
+    let (index, revision) = (response.index, response.revision);
+    read(Applied { index, revision, outcome: response.outcome.into() }, None)
+}
+
+/// A connection to one machine. Clones share their session, and their stream of live queries.
 #[derive(Clone)]
 pub struct Connection {
     client: Client,
     machine: Arc<str>,
     session: AutoSession,
+    live: LiveQueries,
 }
 
 impl Connection {
     /// Creates a connection. Its session is opened by the first command.
     pub fn new(client: Client, machine: &str, options: SessionOptions) -> Connection {
-        Connection { session: client.auto_session(machine, options), client, machine: machine.into() }
+        let (session, live) = (client.auto_session(machine, options), client.live(machine));
+        Connection { client, machine: machine.into(), session, live }
     }
 
     /// Prepares a command.
@@ -191,7 +198,7 @@ impl<T: Type, E: Type> Command<'_, T, E> {
 
     /// Sends the command, and also returns its index and revision.
     pub async fn answer(self) -> Result<Answer<T>, CallError<E>> {
-        let Connection { client, machine, session } = self.connection;
+        let Connection { client, machine, session, .. } = self.connection;
         let (applied, reason) = match &self.key {
             Some(key) => (client.apply_idempotent(machine, self.json, key).await?, None),
             None => session.apply_explained(self.json).await?,
@@ -228,9 +235,17 @@ impl<T: Type, E: Type> Query<'_, T, E> {
     /// Sends the query, and also returns the index and revision of the state that it read.
     pub async fn answer(self) -> Result<Answer<T>, CallError<E>> {
         let Connection { client, machine, .. } = self.connection;
-        let response = client.query_with_retries(machine, self.json, self.consistency).await?;
-        let (index, revision) = (response.index, response.revision);
-        read(Applied { index, revision, outcome: response.outcome.into() }, None)
+        read_response(client.query_with_retries(machine, self.json, self.consistency).await?)
+    }
+
+    /// Subscribes to the query's answer. The first one is linearizable.
+    pub fn live(self) -> Live<T, E> {
+        Live { query: self.connection.live.subscribe(self.json, None), types: PhantomData }
+    }
+
+    /// Like [`live`](Self::live), and also runs the query at an interval, from 100 ms to a day.
+    pub fn live_with_refresh(self, interval: Duration) -> Live<T, E> {
+        Live { query: self.connection.live.subscribe(self.json, Some(interval)), types: PhantomData }
     }
 }
 
@@ -240,6 +255,39 @@ impl<'a, T: Type, E: Type> IntoFuture for Query<'a, T, E> {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async { self.answer().await.map(|answer| answer.value) })
+    }
+}
+
+/// A query whose answer stays current, through failures of nodes and upgrades.
+#[must_use = "dropping it unsubscribes"]
+pub struct Live<T, E = Infallible> {
+    query: LiveQuery,
+    types: PhantomData<fn() -> (T, E)>,
+}
+
+impl<T: Type, E: Type> Live<T, E> {
+    /// Waits for the first answer, and later for a changed one. A slow reader gets only the latest.
+    ///
+    /// The subscription continues after the function's errors, and after `Unavailable`. After an error that
+    /// ends it, this returns `None`.
+    pub async fn next(&mut self) -> Option<Result<T, CallError<E>>> {
+        Some(self.next_answer().await?.map(|answer| answer.value))
+    }
+
+    /// Like [`next`](Self::next), and also returns the index and the revision.
+    pub async fn next_answer(&mut self) -> Option<Result<Answer<T>, CallError<E>>> {
+        Some(self.query.next().await?.map_err(CallError::Request).and_then(read_response))
+    }
+
+    /// Waits until the answer reflects all commands that have returned, and returns it, changed or not.
+    pub async fn caught_up(&mut self) -> Result<T, CallError<E>> {
+        read_response(self.query.caught_up().await?).map(|answer| answer.value)
+    }
+}
+
+impl<T, E> fmt::Debug for Live<T, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Live").finish_non_exhaustive()
     }
 }
 

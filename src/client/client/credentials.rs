@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use arc_swap::ArcSwapOption;
+use futures_util::future::{BoxFuture, FutureExt};
 use tokio::sync::Mutex;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
@@ -20,13 +21,18 @@ const PLACEHOLDER_TOKEN: &str = "none";
 /// The credentials of a client. Clones share the token.
 #[derive(Clone, Default)]
 pub struct Credentials {
-    password: Option<Arc<Password>>,
+    renewal: Option<Arc<TokenRenewal>>,
     token: Arc<ArcSwapOption<SentToken>>,
 }
 
-struct Password {
-    user: String,
-    password: String,
+/// Where a client gets new tokens.
+enum TokenSource {
+    Password { user: String, password: String },
+    Function(Box<dyn Fn() -> BoxFuture<'static, Result<String, Error>> + Send + Sync>),
+}
+
+struct TokenRenewal {
+    source: TokenSource,
     /// Held while the client logs in.
     turn: Mutex<()>,
 }
@@ -100,35 +106,56 @@ impl Client {
     /// `Invalid` for a text that is no token.
     pub fn with_token(self, token: &str) -> Result<Client, Error> {
         let token = SentToken::new(token.trim(), u64::MAX)?;
-        let credentials = Credentials { password: None, token: Arc::new(ArcSwapOption::from_pointee(token)) };
+        let credentials = Credentials { renewal: None, token: Arc::new(ArcSwapOption::from_pointee(token)) };
         Ok(Client { credentials, ..self })
     }
 
     /// Logs in before the first request, and again when the token expires or is revoked. In a cluster without
     /// users, the client works without a login until they are enabled.
     pub fn with_password(self, user: &str, password: &str) -> Client {
-        let password = Password { user: user.into(), password: password.into(), turn: Mutex::new(()) };
-        let credentials = Credentials { password: Some(Arc::new(password)), token: Arc::default() };
-        Client { credentials, ..self }
+        self.renewing(TokenSource::Password { user: user.into(), password: password.into() })
+    }
+
+    /// Asks `source` for a token before the first request, and again whenever a node rejects the token.
+    /// Watches and live queries then resume. Use it for the short-lived tokens of a login provider.
+    pub fn with_token_source<F>(self, source: impl Fn() -> F + Send + Sync + 'static) -> Client
+    where
+        F: Future<Output = Result<String, Error>> + Send + 'static,
+    {
+        self.renewing(TokenSource::Function(Box::new(move || source().boxed())))
+    }
+
+    fn renewing(self, source: TokenSource) -> Client {
+        let renewal = Some(Arc::new(TokenRenewal { source, turn: Mutex::new(()) }));
+        Client { credentials: Credentials { renewal, token: Arc::default() }, ..self }
     }
 
     pub(super) fn connection(&self, peer: &Peer) -> Connection {
         Connection { channel: peer.channel.clone(), token: self.credentials.token.clone() }
     }
 
-    /// Gets a token if the client has a password, and no token that is valid for a while.
+    /// Gets a token if the client can, and has none that is valid for a while.
     pub(super) async fn log_in(&self) -> Result<(), Error> {
-        let Some(password) = &self.credentials.password else { return Ok(()) };
+        let Some(renewal) = &self.credentials.renewal else { return Ok(()) };
         if self.has_token() {
             return Ok(());
         }
-        let _turn = password.turn.lock().await;
+        let _turn = renewal.turn.lock().await;
         if self.has_token() {
             return Ok(());
         }
+        let token = match &renewal.source {
+            TokenSource::Password { user, password } => self.token_by_password(user, password).await?,
+            TokenSource::Function(source) => SentToken::new(source().await?.trim(), u64::MAX)?,
+        };
+        self.credentials.token.store(Some(Arc::new(token)));
+        Ok(())
+    }
+
+    async fn token_by_password(&self, user: &str, password: &str) -> Result<SentToken, Error> {
         let anonymous = Client { credentials: Credentials::default(), ..self.clone() };
         // Boxed, because the login is a request itself.
-        let token = match Box::pin(anonymous.login(&password.user, &password.password, None)).await {
+        Ok(match Box::pin(anonymous.login(user, password, None)).await {
             // Renewed at half of its time, so that a stream never begins with a token that is about to
             // expire.
             Ok(issued) => {
@@ -138,9 +165,7 @@ impl Client {
             // Users are not enabled.
             Err(Error::FailedPrecondition(_)) => SentToken::new(PLACEHOLDER_TOKEN, u64::MAX)?,
             Err(why) => return Err(why),
-        };
-        self.credentials.token.store(Some(Arc::new(token)));
-        Ok(())
+        })
     }
 
     /// Runs `request` after a login, if one is due. If a node rejects the token, logs in and runs it again.
@@ -153,9 +178,12 @@ impl Client {
             self.log_in().await?;
             let token = self.credentials.token.load_full();
             match request().await {
-                Err(Error::Unauthenticated(_)) if !is_repeated && self.has_password() => {
+                Err(Error::Unauthenticated(_)) if !is_repeated && self.can_renew_token() => {
+                    // It stays in place, or a concurrent request would be made as an anonymous caller.
+                    let due =
+                        token.as_ref().map(|it| SentToken { header: it.header.clone(), renew_at_ms: 0 });
                     // Another request may have replaced the rejected token already.
-                    self.credentials.token.compare_and_swap(&token, None);
+                    self.credentials.token.compare_and_swap(&token, due.map(Arc::new));
                     is_repeated = true;
                 }
                 answered => return answered,
@@ -169,7 +197,7 @@ impl Client {
     }
 
     /// Whether the client can get another token.
-    pub(super) fn has_password(&self) -> bool {
-        self.credentials.password.is_some()
+    pub(super) fn can_renew_token(&self) -> bool {
+        self.credentials.renewal.is_some()
     }
 }

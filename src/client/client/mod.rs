@@ -4,13 +4,16 @@
 mod backups;
 #[cfg(feature = "server")]
 mod balancing;
+mod calls;
 mod credentials;
 mod idempotent;
 mod interface;
+mod issuers;
 mod kv;
 mod leader_cache;
 mod lease_keep_alive;
 mod leases;
+mod live;
 mod members;
 mod outboxes;
 mod peer;
@@ -46,6 +49,7 @@ pub use self::kv::{KvError, LOCK_TTL_MS, LockTicket, revision_of, span};
 use self::leader_cache::Leaders;
 pub use self::lease_keep_alive::KeptLease;
 pub use self::leases::{KeepAliveAnswers, KeepAliveSender};
+pub use self::live::{LiveQueries, LiveQuery};
 pub use self::peer::{Dialer, Peer};
 pub use self::session::{AutoSession, Session, SessionOptions};
 pub use self::stream::{ApplyAnswers, ApplySender, QueryAnswers, QuerySender};

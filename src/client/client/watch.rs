@@ -31,7 +31,7 @@ const PAUSE_MS: u64 = 20;
 const PAUSE_MAX_MS: u64 = 2_000;
 
 /// A watch of a machine. When its node fails, it resumes at another one, from the next revision: no event is
-/// lost or repeated. A client with a password also resumes it when its token expires or is revoked.
+/// lost or repeated. A client that can renew its token also resumes it when that expires or is revoked.
 /// It never resumes on another machine that has taken the name, but ends with `NotFound`.
 pub struct ClientWatch {
     client: Client,
@@ -116,7 +116,7 @@ impl ClientWatch {
                 }
                 Err(why) => {
                     let failed = self.open.take();
-                    if matches!(why, Error::Unauthenticated(_)) && self.client.has_password() {
+                    if matches!(why, Error::Unauthenticated(_)) && self.client.can_renew_token() {
                         continue;
                     }
                     if !passes(&why) {

@@ -58,6 +58,16 @@ async fn watches_select_typed_events(hall: &SeatsClient) -> Outcome {
     Ok(())
 }
 
+async fn live_queries_are_typed(hall: &SeatsClient) -> Outcome {
+    let mut last = hall.bookings(Some(8), 2).live();
+    assert_eq!(last.next().await.transpose()?, Some(Vec::new()));
+    hall.buy(10, "ann").await?;
+    assert_eq!(last.next().await.transpose()?, Some(vec![sold(10, "ann")]));
+    hall.buy(9, "bob").await?;
+    assert_eq!(last.caught_up().await?, [sold(9, "bob"), sold(10, "ann")]);
+    Ok(())
+}
+
 async fn a_lease_reports_its_loss(hall: &SeatsClient, client: &Client, machine: &str) -> Outcome {
     let lease = hall.keep_lease(Duration::from_secs(6)).await?;
     client.revoke_lease(machine, lease.id()).await?;
@@ -85,6 +95,7 @@ async fn test(address: &str, machine: &str) -> Outcome {
     an_outdated_client_gets_clear_errors(&client, machine).await;
     hall.close().await?;
     assert_eq!(hall.buy(6, "ann").await?, 5, "a command after `close` opens a new session");
+    live_queries_are_typed(&hall).await?;
     Ok(hall.close().await?)
 }
 

@@ -13,6 +13,7 @@ use super::{Session, SessionOptions};
 use crate::client::Client;
 use crate::error::Error;
 use crate::messages::Applied;
+use crate::time;
 
 /// Sends commands to a machine exactly once, in a [`Session`] that it opens with the first command and
 /// replaces when it has ended, for example after the program was paused.
@@ -73,7 +74,12 @@ impl AutoSession {
     ) -> Result<(Applied, Option<String>), Error> {
         let (command, mut tries) = (command.into(), Retry::within(self.slot.options.patience));
         loop {
-            let session = self.session(&tries).await?;
+            let session = match self.session(&tries).await {
+                Err(Error::Denied(_)) if self.slot.client.credentials.token().is_none() => {
+                    return Box::pin(self.apply_with_random_key(command, &tries)).await;
+                }
+                session => session?,
+            };
             match session.apply_retrying(command.clone(), &mut tries).await {
                 Err(Error::SessionExpired(why)) if !tries.is_in_doubt() => {
                     tracing::debug!(why, "replacing a session that has ended");
@@ -86,6 +92,17 @@ impl AutoSession {
                 ended => return ended,
             }
         }
+    }
+
+    /// Sends a command of an anonymous caller, who gets no sessions.
+    async fn apply_with_random_key(
+        &self,
+        command: Bytes,
+        tries: &Retry,
+    ) -> Result<(Applied, Option<String>), Error> {
+        let key = format!("{:016x}{:016x}", time::seed(), time::seed());
+        let client = self.slot.client.clone().with_timeout(tries.left());
+        client.apply_idempotent_explained(&self.slot.machine, command, &key).await
     }
 
     /// Closes the session, if one is open. A later command opens a new one.
