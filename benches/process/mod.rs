@@ -113,6 +113,12 @@ impl Node {
         Node { node, token: None, tls: TlsFiles { authorities, ..TlsFiles::default() } }
     }
 
+    /// The value of a metric without labels.
+    pub fn metric(&self, name: &str) -> u64 {
+        let (page, prefix) = (self.node.page("/metrics").1, format!("statehouse_{name} "));
+        page.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok()).expect(name)
+    }
+
     /// The address of the HTTP port; empty without one.
     pub fn http(&self) -> &str {
         &self.node.http

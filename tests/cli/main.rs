@@ -7,6 +7,7 @@ mod balancing;
 #[expect(dead_code, reason = "the comparison with etcd uses the rest of it")]
 mod calls;
 mod delivery;
+mod deploy;
 mod etcd;
 mod faults;
 mod gallery;
@@ -18,6 +19,8 @@ mod interfaces;
 mod kv;
 mod languages;
 mod leases;
+mod logs;
+mod live;
 mod machine;
 mod module;
 mod operations;
@@ -29,6 +32,7 @@ mod repetitions;
 mod replication;
 mod sessions;
 mod stock_toolchains;
+mod strangers;
 mod tables;
 mod terminal;
 #[path = "../../src/runtime/wasm/testing/text.rs"]
