@@ -63,6 +63,16 @@ impl Client {
         self.call(RetryPolicy::IfNotDone, message, call).await
     }
 
+    /// Checks a request for [`set_destination`](Client::set_destination), and says what it would change.
+    #[doc(hidden)]
+    pub async fn compare_destination(
+        &self,
+        message: v1::SetDestinationRequest,
+    ) -> Result<v1::CompareDestinationResponse, Error> {
+        let call = |channel, message| async move { DestinationsClient::new(channel).compare(message).await };
+        self.call(RetryPolicy::Always, message, call).await
+    }
+
     #[doc(hidden)]
     pub async fn rotate_destination(
         &self,

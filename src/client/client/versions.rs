@@ -34,6 +34,16 @@ impl Client {
         self.waiting_for_compilers().call(RetryPolicy::IfNotDone, message, call).await
     }
 
+    /// Upgrades a machine only if it runs the expected module.
+    #[doc(hidden)]
+    pub async fn upgrade_from(
+        &self,
+        message: v1::UpgradeFromRequest,
+    ) -> Result<v1::UpgradeMachineResponse, Error> {
+        let call = |channel, message| async move { MachinesClient::new(channel).upgrade_from(message).await };
+        self.waiting_for_compilers().call(RetryPolicy::IfNotDone, message, call).await
+    }
+
     /// Compares a machine's tables and tasks with a module's. `None` from a node of an earlier release, and
     /// for a user who may not change the machine.
     #[doc(hidden)]

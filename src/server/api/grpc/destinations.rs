@@ -1,14 +1,16 @@
-//! The gRPC service `Destinations`: sets, rotates, removes and lists the destinations of webhooks.
+//! The gRPC service `Destinations`: sets, compares, rotates, removes and lists the destinations of webhooks.
 //!
 //! Promises: no response or audit line has a secret, the value of a header, or the path or query of a URL.
 
 use std::sync::Arc;
 
+use prost::Message;
 use tonic::{Request, Response};
 
 use crate::api::{GrpcResult, ServiceContext, audit, page, refused};
 use crate::catalog::{self, Destination, Header};
 use crate::error::Error;
+use crate::id::Digest;
 use crate::node::origin;
 use crate::proto::v1;
 use crate::proto::v1::destinations_server::Destinations;
@@ -26,18 +28,8 @@ pub struct DestinationsService(pub Arc<ServiceContext>);
 #[tonic::async_trait]
 impl Destinations for DestinationsService {
     async fn set(&self, request: Request<v1::SetDestinationRequest>) -> Changed {
-        let v1::SetDestinationRequest { name, url, machines, headers, secret, keep_secrets, timeout_ms } =
-            request.into_inner();
-        note_action("set", &name);
-        let header = |v1::DestinationHeader { name, value }| Header { name, value };
-        let destination = Destination {
-            name,
-            url,
-            secrets: vec![secret.into()],
-            headers: headers.into_iter().map(header).collect(),
-            machines,
-            timeout_ms: if timeout_ms == 0 { TIMEOUT_MS } else { timeout_ms },
-        };
+        let (destination, keep_secrets) = requested(request.into_inner());
+        note_action("set", &destination.name);
         let v1::Destination { name, origin, machines, .. } = describe(&destination);
         let (created, late_nodes) =
             self.0.node.set_destination(destination, keep_secrets).await.map_err(refused)?;
@@ -46,6 +38,27 @@ impl Destinations for DestinationsService {
             "set the destination {name:?} to {origin}{secret}, for {machines:?}"
         ));
         Ok(Response::new(v1::ChangeDestinationResponse { created, late_nodes }))
+    }
+
+    async fn compare(
+        &self,
+        request: Request<v1::SetDestinationRequest>,
+    ) -> GrpcResult<v1::CompareDestinationResponse> {
+        let (new, keep_secrets) = requested(request.into_inner());
+        let Some(stored) = self.0.node.replaced_destination(&new).await.map_err(refused)? else {
+            return Ok(Response::new(v1::CompareDestinationResponse::default()));
+        };
+        let parts = [
+            ("url", stored.url == new.url),
+            ("machines", stored.machines == new.machines),
+            ("headers", stored.headers == new.headers),
+            ("secret", keep_secrets || new.secrets.iter().all(|secret| stored.secrets.contains(secret))),
+            ("timeout", stored.timeout_ms == new.timeout_ms),
+        ];
+        let differences = parts.iter().filter(|(_, is_equal)| !is_equal).map(|(part, _)| part.to_string());
+        // The record has a secret of 24 bytes or more, so its digest gives nothing away.
+        let version = Digest::of(&stored.encode_to_vec()).to_string();
+        Ok(Response::new(v1::CompareDestinationResponse { version, differences: differences.collect() }))
     }
 
     async fn rotate(&self, request: Request<v1::RotateDestinationRequest>) -> Changed {
@@ -73,6 +86,22 @@ impl Destinations for DestinationsService {
         let destinations = listed.iter().map(|destination| describe(destination)).collect();
         Ok(Response::new(v1::ListDestinationsResponse { destinations, more }))
     }
+}
+
+/// The destination of a request, and whether an existing one keeps its secrets.
+fn requested(request: v1::SetDestinationRequest) -> (Destination, bool) {
+    let v1::SetDestinationRequest { name, url, machines, headers, secret, keep_secrets, timeout_ms } =
+        request;
+    let header = |v1::DestinationHeader { name, value }| Header { name, value };
+    let destination = Destination {
+        name,
+        url,
+        secrets: vec![secret.into()],
+        headers: headers.into_iter().map(header).collect(),
+        machines,
+        timeout_ms: if timeout_ms == 0 { TIMEOUT_MS } else { timeout_ms },
+    };
+    (destination, keep_secrets)
 }
 
 /// Notes a request in the audit log. An invalid name is left out, because it may be a URL in the wrong place.

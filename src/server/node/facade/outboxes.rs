@@ -64,6 +64,14 @@ impl Node {
         self.parts.destinations.set(destination, keeps_secrets).await
     }
 
+    /// Checks a destination, and returns the one that it would replace.
+    pub(crate) async fn replaced_destination(
+        &self,
+        new: &Destination,
+    ) -> Result<Option<Arc<Destination>>, Error> {
+        self.parts.destinations.replaced_by(new).await
+    }
+
     /// Adds a second secret to a destination, or without one removes the older of two.
     pub(crate) async fn rotate_destination(
         &self,

@@ -13,7 +13,7 @@ use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::versions::{
     CheckedUpgrade, GUARD_CRASHES_DEFAULT, KEEP_MS_DEFAULT, KEEP_MS_MAX, VersionAct,
 };
-use crate::messages::{MachineInfo, World};
+use crate::messages::MachineInfo;
 use crate::node::modules::Quorum;
 use crate::node::replica::machine::Machine;
 use crate::node::replica::registry::Registry;
@@ -33,6 +33,8 @@ pub(crate) struct UpgradeOptions {
     pub guard_crashes: u32,
     /// Whether to upgrade even if that loses or hides data.
     pub accepts_data_loss: bool,
+    /// The only module that the upgrade may replace.
+    pub expected_module: Option<Digest>,
 }
 
 impl UpgradeOptions {
@@ -72,6 +74,9 @@ impl Machines {
         if options.keep_ms.is_some() || options.guard_ms > 0 {
             self.catalog.check_version(ClusterVersion::ROLLBACKS, "kept states and guards").await?;
         }
+        if options.expected_module.is_some() {
+            self.catalog.check_version(ClusterVersion::TABLES, "conditional upgrades").await?;
+        }
         let info = self.modules.find_module(module).await?;
         let found = self.router.find_ready(name).await?;
         if info.world != found.world {
@@ -94,16 +99,17 @@ impl Machines {
         requester: &Requester,
         found: &Machine,
         upgrade: Upgrade,
-        present: Digest,
+        present: Option<Digest>,
         tripwire: u64,
     ) -> Result<Option<AppliedUpgrade>, Error> {
         let module = upgrade.module().ok_or_else(|| Fault::new("an upgrade has no module"))?;
-        let is_checked =
-            found.world == World::Stored && self.catalog.load().version() >= ClusterVersion::TABLES;
-        let present = present.0.to_vec();
-        let operation: Operation = match is_checked {
-            true => VersionAct::Upgrade(Box::new(CheckedUpgrade { upgrade, present, tripwire })).into(),
-            false => Act::Upgrade(upgrade).into(),
+        let present = present.filter(|_| self.catalog.load().version() >= ClusterVersion::TABLES);
+        let is_checked = present.is_some();
+        let operation: Operation = match present.map(|present| present.0.to_vec()) {
+            Some(present) => {
+                VersionAct::Upgrade(Box::new(CheckedUpgrade { upgrade, present, tripwire })).into()
+            }
+            None => Act::Upgrade(upgrade).into(),
         };
         let (machines, requester) = (self.clone(), requester.clone());
         let (group, name) = (found.record.group(), found.record.name.clone());
@@ -172,7 +178,7 @@ mod tests {
             keep_ms: Some(KEEP_MS_MAX),
             guard_ms: KEEP_MS_MAX,
             guard_crashes: 1,
-            accepts_data_loss: false,
+            ..UpgradeOptions::default()
         };
         longest.check().unwrap();
         for (options, field) in [

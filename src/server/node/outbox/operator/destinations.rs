@@ -56,6 +56,12 @@ impl Destinations {
         Ok((former.is_none(), self.change(setting(new)?).await?))
     }
 
+    /// Checks a destination, and returns the one that it would replace.
+    pub async fn replaced_by(&self, new: &Destination) -> Result<Option<Arc<Destination>>, Error> {
+        check(new).map_err(Error::Invalid)?;
+        self.find(&new.name).await
+    }
+
     /// Adds a second secret, or without one removes the older of two.
     pub async fn rotate(&self, name: &str, secret: Option<Vec<u8>>) -> Result<Vec<String>, Error> {
         let _changing = self.changing.lock().await;

@@ -103,13 +103,17 @@ impl Versions {
         let mut check = self.data_check(&found, Some(found.module), module, Switch::Upgrade).await?;
         let mut present = found.module;
         for attempt in 0..CHECKS_MAX {
-            if attempt > 0 || check.change.is_described() {
+            if attempt > 0 || check.change.is_described() || options.expected_module.is_some() {
                 present = self.present_module(&found).await?;
                 check = self.data_check(&found, Some(present), module, Switch::Upgrade).await?;
             }
+            if let Some(expected) = options.expected_module.filter(|expected| *expected != present) {
+                return Err(check.refusal(&format!("it runs the module {present} now, and not {expected}")));
+            }
+            let condition = options.expected_module.or((found.world == World::Stored).then_some(present));
             let tripwire = self.run_check(&check, options.accepts_data_loss).await?;
             let proposed =
-                self.machines.propose_upgrade(requester, &found, upgrade.clone(), present, tripwire);
+                self.machines.propose_upgrade(requester, &found, upgrade.clone(), condition, tripwire);
             if let Some(applied) = proposed.await? {
                 return Ok(applied);
             }
