@@ -18,7 +18,7 @@ use crate::time;
 use crate::toolchain::terminal::text;
 
 /// Begins the text of a secret, by the Standard Webhooks convention.
-const SECRET_PREFIX: &str = "whsec_";
+pub const SECRET_PREFIX: &str = "whsec_";
 /// The size of a generated secret.
 const SECRET_BYTES: usize = 32;
 
@@ -175,6 +175,11 @@ fn secret(file: Option<&Path>) -> anyhow::Result<Bytes> {
             .collect());
     };
     let (content, name) = read(path)?;
+    Ok(decode_secret(&content, &name)?)
+}
+
+/// Decodes the text of a secret. `name` is its origin, for errors.
+pub fn decode_secret(content: &str, name: &str) -> Result<Bytes, Usage> {
     // `base64` wraps its output after 76 characters.
     let content: String = content.split_whitespace().collect();
     let encoded = content.strip_prefix(SECRET_PREFIX).unwrap_or(&content).trim_end_matches('=');

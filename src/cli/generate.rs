@@ -4,7 +4,8 @@
 //! only files that are on that list and unchanged, so it never destroys the user's work.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
+use std::fs::File;
+use std::io::{ErrorKind, Read};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
@@ -16,10 +17,9 @@ use super::{Global, output};
 use crate::id::Digest;
 use crate::interface::Interface;
 use crate::toolchain::generate::Sdk;
+use crate::toolchain::inputs::GENERATED_LIST as LIST;
 use crate::toolchain::terminal::text;
-
-/// The list of generated files, one on each line after its digest.
-const LIST: &str = ".statehouse-generated";
+use crate::wasm::validate;
 
 /// Generate clients for typed machines
 #[derive(Debug, Subcommand)]
@@ -47,7 +47,7 @@ pub struct Generate {
     /// Folder for the client; it is created if needed
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// Read the interface from this WIT file instead of a cluster
+    /// Read the interface from this WIT file or component instead of a cluster
     #[arg(long, value_name = "FILE")]
     interface: Option<PathBuf>,
 }
@@ -58,8 +58,8 @@ impl ClientCommand {
         let interface = generate.read_interface(global).await?;
         let package = interface.package.split([':', '@']).nth(1).unwrap_or(&interface.package);
         let name = generate.machine.as_deref().unwrap_or(package);
-        let mut files = BTreeMap::from_iter(generate.lang.client(&interface, name));
-        generate.lang.keep_compatible(&mut files, &generate.out);
+        let GeneratedClient { files, .. } =
+            GeneratedClient::new(generate.lang, &interface, name, &generate.out)?;
         write(&generate.out, &files)?;
         if global.json {
             let paths: Vec<&String> = files.keys().collect();
@@ -81,7 +81,16 @@ impl Generate {
             crate::catalog::check_name(name).map_err(super::Usage)?;
         }
         if let Some(file) = &self.interface {
-            return super::module::read_interface(file);
+            let mut magic = [0; 4];
+            // A pipe can be read only once.
+            let is_read =
+                file.is_file() && File::open(file).and_then(|mut it| it.read_exact(&mut magic)).is_ok();
+            if !is_read || magic != *b"\0asm" {
+                return super::module::read_interface(file);
+            }
+            return validate::interface(&super::module::file::read(file)?)?.with_context(|| {
+                format!("{} has no interface: build it from a typed project", file.display())
+            });
         }
         let machine = machine.context("name a machine, or give --interface")?;
         let wit = global.client()?.interface(machine).await?.with_context(|| {
@@ -94,20 +103,65 @@ impl Generate {
     }
 }
 
+/// A client that is not written yet.
+pub struct GeneratedClient {
+    pub directory: PathBuf,
+    /// Whether the folder has all its files already.
+    pub is_current: bool,
+    files: BTreeMap<String, String>,
+}
+
+impl GeneratedClient {
+    /// Fails if a file of the user is in the way.
+    pub fn new(
+        sdk: Sdk,
+        interface: &Interface,
+        machine: &str,
+        directory: &Path,
+    ) -> anyhow::Result<GeneratedClient> {
+        let mut files = BTreeMap::from_iter(sdk.client(interface, machine));
+        sdk.keep_compatible(&mut files, directory);
+        let listed = read_list(directory)?;
+        let is_current = outdated(directory, &files, &listed)?.is_empty()
+            && files.iter().map(|(path, text)| (path.clone(), digest(text.as_bytes()))).eq(listed);
+        Ok(GeneratedClient { directory: directory.to_owned(), is_current, files })
+    }
+
+    pub fn write(&self) -> anyhow::Result<()> {
+        write(&self.directory, &self.files)
+    }
+
+    pub fn paths(&self) -> impl Iterator<Item = PathBuf> {
+        self.files.keys().map(|path| self.directory.join(path))
+    }
+}
+
+/// The files that are missing or differ, with their new texts. Fails if one of them is the user's.
+fn outdated<'a>(
+    directory: &Path,
+    files: &'a BTreeMap<String, String>,
+    listed: &BTreeMap<String, String>,
+) -> anyhow::Result<Vec<(PathBuf, &'a str)>> {
+    let mut outdated = Vec::new();
+    for (path, text) in files {
+        let file = directory.join(path);
+        match digest_of_file(&file)? {
+            Some(found) if found == digest(text.as_bytes()) => {}
+            Some(found) if listed.get(path) != Some(&found) => {
+                let cause =
+                    if listed.contains_key(path) { "was edited" } else { "exists, and was not generated" };
+                bail!("{} {cause}: remove it, or choose another folder for the client", file.display());
+            }
+            _ => outdated.push((file, text.as_str())),
+        }
+    }
+    Ok(outdated)
+}
+
 /// Replaces the generated files in a folder. Changes nothing if a file of the user is in the way.
 fn write(directory: &Path, files: &BTreeMap<String, String>) -> anyhow::Result<()> {
     let listed = read_list(directory)?;
-    for (path, text) in files {
-        let file = directory.join(path);
-        let Some(found) = digest_of_file(&file)? else { continue };
-        if found != digest(text.as_bytes()) && listed.get(path) != Some(&found) {
-            let cause =
-                if listed.contains_key(path) { "was edited" } else { "exists, and was not generated" };
-            bail!("{} {cause}: remove it, or choose another folder with --out", file.display());
-        }
-    }
-    for (path, text) in files {
-        let file = directory.join(path);
+    for (file, text) in outdated(directory, files, &listed)? {
         replace(&file, text.as_bytes()).with_context(|| format!("cannot write {}", file.display()))?;
     }
     for (path, written) in listed.iter().filter(|(path, _)| !files.contains_key(*path)) {

@@ -8,6 +8,7 @@
 //! - `serve`, `dev`: run a node; `lifecycle`: ties its start and stop to signals; `soak`: runs a cluster
 //!   under churn
 //! - `users`: users, their roles and their tokens
+//! - `deploy`: makes a cluster match an application; `application`: reads its file
 //! - `table`: the rows of typed machines
 //! - `balance`: the moves of leaders and replicas between nodes
 //! - `outbox`, `destination`: timers, messages and webhooks, and the addresses of webhooks
@@ -21,6 +22,7 @@
 //! - `log_filter`: parses `--log`; `secrets`: keeps secrets out of error messages
 //! - `atomic_file`: replaces a file whole
 
+mod application;
 mod apply;
 mod atomic_file;
 mod audit;
@@ -30,6 +32,7 @@ mod call;
 mod client_urls;
 mod compile_module;
 mod completions;
+mod deploy;
 mod destination;
 mod dev;
 mod doctor;
@@ -77,7 +80,7 @@ use serde_json::{Value, json};
 use self::backups::{backup, recover, restore};
 pub use self::exit::ExitCode;
 use self::input::{duration, password, payload};
-use self::users::{auth, role, user};
+use self::users::{auth, issuer, role, user};
 use crate::address;
 use crate::client::Client;
 use crate::config::{self, CLIENT_ADDRESS};
@@ -167,6 +170,7 @@ struct Global {
 enum Command {
     Serve(Box<serve::Serve>),
     Dev(dev::Dev),
+    Deploy(deploy::Deploy),
     #[command(subcommand)]
     Module(module::Module),
     #[command(subcommand)]
@@ -200,6 +204,8 @@ enum Command {
     User(user::UserCommand),
     #[command(subcommand)]
     Role(role::RoleCommand),
+    #[command(subcommand)]
+    Issuer(issuer::IssuerCommand),
     #[command(subcommand)]
     Token(auth::TokenCommand),
     Backup(backup::Backup),
@@ -320,6 +326,7 @@ impl Command {
         match self {
             Command::Dev(command) => return command.run(global).await,
             Command::Module(command) => return command.run(global).await,
+            Command::Deploy(command) => Box::pin(command.run(global)).await?,
             Command::Machine(command) => command.run(global).await?,
             Command::Member(command) => command.run(global).await?,
             Command::Balance(command) => command.run(global).await?,
@@ -340,6 +347,7 @@ impl Command {
             Command::Auth(command) => command.run(global).await?,
             Command::Login(command) => command.run(global).await?,
             Command::User(command) => command.run(global).await?,
+            Command::Issuer(command) => command.run(global).await?,
             Command::Role(command) => command.run(global).await?,
             Command::Token(command) => command.run(global).await?,
             Command::Backup(command) => command.run(global).await?,

@@ -25,9 +25,20 @@ pub struct Assignment {
 }
 
 impl Assignment {
+    /// The value that a machine has for a setting.
+    pub fn of(setting: Setting, settings: Settings) -> Assignment {
+        Assignment { setting, value: setting.settled(settings).unwrap_or_default() }
+    }
+
     /// Whether a machine in memory has the setting too.
     pub fn is_input_limit(&self) -> bool {
         INPUT_LIMITS.contains(&self.setting.name)
+    }
+}
+
+impl PartialEq for Assignment {
+    fn eq(&self, other: &Assignment) -> bool {
+        (self.setting.name, self.value) == (other.setting.name, other.value)
     }
 }
 

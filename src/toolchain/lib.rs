@@ -12,6 +12,8 @@
 //! - `component`: turns a core module into a component; `origin`: finds where the project uses an import
 //! - `import_time`: finds code that takes the time or random numbers before the first input
 //! - `project_interface`, `project_tables`: read a project's interface and tables, or ask its component
+//! - `inputs`: the sources of a build, as a fingerprint and as paths to watch
+//! - `library`: checks the version of a guest library that is a package
 //! - `compiler`: compiles components on this computer, with the user's cache
 //! - `terminal`: notices, progress and text files, which the command line shares
 
@@ -21,7 +23,9 @@ mod component;
 pub mod generate;
 mod go;
 mod import_time;
+pub mod inputs;
 mod javascript;
+mod library;
 mod origin;
 mod other;
 pub mod project;

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +15,11 @@ use crate::terminal::text;
 
 /// The file with a project's name, language and world.
 pub const FILE: &str = "statehouse.toml";
+
+/// The keys of [`FILE`] that describe a project.
+pub const PROJECT_KEYS: [&str; 6] = ["name", "language", "world", "typed", "strict", "install"];
+/// The tables of [`FILE`] that describe an application. A build ignores them.
+pub const APPLICATION_KEYS: [&str; 5] = ["machines", "roles", "issuers", "destinations", "dev"];
 
 /// A programming language for machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
@@ -148,14 +153,32 @@ impl Project {
         match std::fs::read(&file) {
             Ok(bytes) => {
                 let text = text::decode(bytes, &file.display().to_string())?;
-                let project: Project =
-                    toml::from_str(&text).with_context(|| format!("cannot parse {}", file.display()))?;
+                let project = Project::parse(&text, &file)?;
                 check_name(&project.name).with_context(|| file.display().to_string())?;
                 Ok(project)
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Project::guess(directory),
             Err(error) => Err(error).with_context(|| format!("cannot read {}", file.display())),
         }
+    }
+
+    fn parse(text: &str, file: &Path) -> anyhow::Result<Project> {
+        // The parser's own message quotes the line, which may have a secret.
+        let invalid = |error: toml::de::Error| {
+            let before = text.bytes().take(error.span().map_or(0, |span| span.start));
+            let line = before.filter(|byte| *byte == b'\n').count() + 1;
+            anyhow!("cannot parse {}:{line}: {}", file.display(), error.message())
+        };
+        let mut table = toml::de::DeTable::parse(text).map_err(invalid)?;
+        let removed = APPLICATION_KEYS.iter().filter_map(|key| table.get_mut().remove(*key)).count();
+        if removed > 0 && table.get_ref().is_empty() {
+            bail!(
+                "{} describes an application, and no project: give the folder of one of its machines, or use \
+                 `statehouse deploy` or `statehouse module dev`",
+                file.display()
+            );
+        }
+        Project::deserialize(toml::de::Deserializer::from(table)).map_err(invalid)
     }
 
     fn guess(directory: &Path) -> anyhow::Result<Project> {

@@ -8,6 +8,7 @@ mod txn;
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
+use crate::interface::BAD_CALL_CODE;
 use crate::json::bytes_json;
 use crate::kv::Call;
 use crate::kv::messages::{
@@ -140,6 +141,22 @@ struct Get {
 
 impl Kv {
     pub async fn run(self, global: &Global) -> anyhow::Result<ExitCode> {
+        let machine = self.machine.clone();
+        let result = self.send(global).await;
+        if let Err(why) = &result
+            && !global.json
+            && why.to_string().starts_with(&format!("refused with code {BAD_CALL_CODE}"))
+            && let Ok(Some(_)) = global.client()?.interface(&machine).await
+        {
+            anyhow::bail!(
+                "the machine {machine:?} is typed, and `kv` is for machines of builtin:kv: use `statehouse \
+                 table list {machine}` or `statehouse call {machine} FUNCTION`"
+            );
+        }
+        result
+    }
+
+    async fn send(self, global: &Global) -> anyhow::Result<ExitCode> {
         let store = Store { global, machine: self.machine };
         match self.action {
             Action::Put(put) => store.put(put).await?,

@@ -4,10 +4,13 @@
 //! - `upgrade`, `rollback`: change the module; `rehearse`, `replay`: try a module on the machine's inputs
 //! - `delete`: deletes a machine; `external_effects`: prints how that or a rollback affects others
 //! - `rows`: exports and imports rows; `explain`: prints why a replica halted
+//! - `logs`: prints lines and crashes; `figures`: prints the figures by function
 
 pub(super) mod delete;
 pub(super) mod explain;
 pub(super) mod external_effects;
+mod figures;
+mod logs;
 pub(super) mod rehearse;
 pub(super) mod replay;
 pub(super) mod rollback;
@@ -24,6 +27,7 @@ use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
 use self::delete::DeleteCommand;
+use self::logs::LogsCommand;
 use self::rehearse::RehearseCommand;
 use self::replay::ReplayCommand;
 use self::rollback::VersionCommand;
@@ -39,12 +43,13 @@ use crate::id::{Digest, NodeId, Revision};
 use crate::kv::Call;
 use crate::kv::messages::RangeRequest;
 use crate::machine::settings::Settings;
+use crate::messages::calls::GetFiguresResponse;
 use crate::messages::{Consistency, MachineInfo, MemberInfo, ReplicaReport, VerifiedReplica};
 use crate::proto::v1;
 use crate::toolchain::terminal::progress::Progress;
 
 /// The label of the built-in key-value module.
-const BUILTIN_KV: &str = "builtin:kv";
+pub const BUILTIN_KV: &str = "builtin:kv";
 
 /// Create, change, inspect and delete machines
 #[derive(Debug, Subcommand)]
@@ -114,12 +119,13 @@ pub enum Machine {
             statehouse machine list\n  \
             statehouse machine list --json | jq -r '.[].name'")]
     List,
-    /// Show one machine
+    /// Show one machine, with its replicas and the figures of its functions
     #[command(after_help = "Examples:\n  statehouse machine show notes")]
     Show {
         /// Name of the machine
         name: String,
     },
+    Logs(LogsCommand),
     /// Show the functions and types of a typed machine in WIT, with its tables and tasks as comments
     #[command(after_help = "Examples:\n  statehouse machine describe bank\n  \
             statehouse machine describe bank --json | jq -r '.commands[].name'")]
@@ -221,9 +227,10 @@ impl Machine {
             Machine::List => list(global, &client.machines().await?, &Names::of(&client).await?),
             Machine::Show { name } => {
                 let machine = client.machine_message(&name).await?;
-                let replicas = client.replicas(&name).await?;
-                show_whole(global, machine, &replicas, &Names::of(&client).await?)
+                let (replicas, figures) = tokio::join!(client.replicas(&name), figures::read(&client, &name));
+                show_whole(global, machine, &replicas?, figures?.as_ref(), &Names::of(&client).await?)
             }
+            Machine::Logs(command) => command.run(global, &client).await,
             Machine::Describe { name } => describe(global, &client, &name).await,
             Machine::Verify { name } => verify(global, &client, &name).await,
             Machine::Reseed { name, node } => {
@@ -477,6 +484,7 @@ fn show_whole(
     global: &Global,
     mut machine: v1::Machine,
     replicas: &[ReplicaReport],
+    figures: Option<&GetFiguresResponse>,
     names: &Names,
 ) -> anyhow::Result<()> {
     let (status, crashes, versions) =
@@ -493,6 +501,7 @@ fn show_whole(
         if let Some(versions) = &versions {
             whole["versions"] = rollback::status_json(versions);
         }
+        whole["figures"] = figures.map(figures::to_json).into();
         whole["replica_logs"] = replicas.iter().map(|replica| replica_json(replica, names)).collect();
         return Ok(output::json(&whole)?);
     }
@@ -523,7 +532,8 @@ fn show_whole(
             }
         }
     };
-    output::table_of(&["NODE", "ROLE", "INDEX", "LAG", "LOG", "STATE"], replicas, row)
+    output::table_of(&["NODE", "ROLE", "INDEX", "LAG", "LOG", "STATE"], replicas, row)?;
+    figures.map_or(Ok(()), figures::show)
 }
 
 fn replica_json(replica: &ReplicaReport, names: &Names) -> Value {

@@ -126,6 +126,24 @@ impl RehearseCommand {
     }
 }
 
+/// Waits for the last report of a rehearsal that does not follow the log.
+pub async fn await_report(client: &Client, id: &RehearsalId) -> anyhow::Result<RehearsalReport> {
+    let mut seen = 0;
+    loop {
+        let progress = client.poll_rehearsal(id, seen).await?;
+        match decode(&progress)? {
+            report if report.stage == RehearsalStage::Done => return Ok(report),
+            _ => seen = progress.sequence,
+        }
+    }
+}
+
+/// The whole text of such a report.
+pub fn report_text(report: &RehearsalReport) -> String {
+    let beginning = report.migration.iter().flat_map(|migration| beginning(report, migration));
+    Vec::from_iter(beginning.chain(ending(report, false))).join("\n")
+}
+
 fn decode(progress: &RehearsalProgress) -> anyhow::Result<RehearsalReport> {
     serde_json::from_str(&progress.report).context("cannot read the report that the node sent")
 }

@@ -3,11 +3,13 @@
 use std::ffi::OsString;
 
 use anyhow::Context;
+use bytes::Bytes;
 use clap::Args;
 use serde_json::json;
 
 use super::rollback;
 use super::{machine_json, resolve};
+use crate::cli::application::MachineSpec;
 use crate::cli::input::duration;
 use crate::cli::{Global, output, payload, table, typed};
 use crate::client::Client;
@@ -80,15 +82,7 @@ impl UpgradeCommand {
             self.warnings(&tables).into_iter().for_each(output::notice);
         }
         let before = before.and_then(|machine| machine.versions);
-        let request = v1::UpgradeMachineRequest {
-            name,
-            module,
-            argument,
-            force: self.force,
-            keep_ms: self.keep,
-            guard_ms: self.guard.unwrap_or_default(),
-            guard_crashes: self.guard_crashes.unwrap_or_default(),
-        };
+        let request = self.request(module, argument);
         let progress = Progress::start("upgrading the machine, once its replicas have compiled the module");
         let v1::UpgradeMachineResponse { machine, answer } =
             client.send_upgrade(request, self.accept_data_loss).await?;
@@ -127,7 +121,57 @@ impl UpgradeCommand {
         self.finish(client, &machine, &tables, may_migrate).await
     }
 
-    async fn compare(
+    /// The upgrade of an application's machine to an uploaded module.
+    pub fn of(spec: &MachineSpec, module: &str, force: bool, accept_data_loss: bool) -> UpgradeCommand {
+        UpgradeCommand {
+            name: spec.name.clone(),
+            module: module.into(),
+            argument: None,
+            force,
+            accept_data_loss,
+            no_wait: false,
+            keep: spec.keep_ms,
+            guard: spec.guard_ms,
+            guard_crashes: spec.guard_crashes,
+        }
+    }
+
+    /// Upgrades the machine only if it runs the module `expected`. Returns the ways back.
+    pub async fn replace(
+        &self,
+        client: &Client,
+        expected: &str,
+        argument: Bytes,
+        is_typed: bool,
+    ) -> anyhow::Result<Vec<String>> {
+        let tables = self.compare(client, &self.module, false).await?.unwrap_or_default();
+        let request = v1::UpgradeFromRequest {
+            upgrade: Some(self.request(self.module.clone(), argument)),
+            expected_module: expected.into(),
+            accept_data_loss: self.accept_data_loss,
+        };
+        let progress = Progress::start("upgrading the machine, once its replicas have compiled the module");
+        let mut machine =
+            client.upgrade_from(request).await?.machine.context("an answer without a machine")?;
+        drop(progress);
+        let versions = machine.versions.take();
+        self.finish(client, &MachineInfo::try_from(machine)?, &tables, is_typed).await?;
+        Ok(versions.map(|versions| ways_back(&self.name, &versions, &tables)).unwrap_or_default())
+    }
+
+    fn request(&self, module: String, argument: Bytes) -> v1::UpgradeMachineRequest {
+        v1::UpgradeMachineRequest {
+            name: self.name.clone(),
+            module,
+            argument,
+            force: self.force,
+            keep_ms: self.keep,
+            guard_ms: self.guard.unwrap_or_default(),
+            guard_crashes: self.guard_crashes.unwrap_or_default(),
+        }
+    }
+
+    pub async fn compare(
         &self,
         client: &Client,
         module: &str,
@@ -140,7 +184,7 @@ impl UpgradeCommand {
     }
 
     /// The warnings that come before the upgrade.
-    fn warnings(&self, tables: &v1::CompareTablesResponse) -> Vec<String> {
+    pub fn warnings(&self, tables: &v1::CompareTablesResponse) -> Vec<String> {
         let mut lines = rollback::listed("warning: the upgrade loses or hides data:", &tables.data_losses);
         let heading = "warning: until they are built, the machine refuses the calls that need these:";
         lines.extend(rollback::listed(heading, &tables.index_builds));
@@ -197,7 +241,7 @@ impl UpgradeCommand {
 }
 
 /// False for a module without a description, and in a cluster whose version has no commands for tables.
-async fn lists_tables(client: &Client, name: &str) -> anyhow::Result<bool> {
+pub async fn lists_tables(client: &Client, name: &str) -> anyhow::Result<bool> {
     match client.list_tables(name, false).await {
         Err(Error::FailedPrecondition(_)) => Ok(false),
         listed => listed.map(|_| true).context("the upgrade is done, but its tables were not checked"),
@@ -213,7 +257,7 @@ fn guard_limits(tables: &v1::CompareTablesResponse) -> Vec<String> {
     }
 }
 
-fn pause_warning(name: &str, has_guard: bool) -> String {
+pub fn pause_warning(name: &str, has_guard: bool) -> String {
     let guard = if has_guard { ", and the guard may end without having seen them" } else { "" };
     format!(
         "warning: the outbox of {name} is paused, so migrations and timers do not run{guard}: run \
@@ -278,14 +322,14 @@ fn ways_back(name: &str, status: &VersionStatus, tables: &v1::CompareTablesRespo
     lines
 }
 
-fn keep_ms(text: &str) -> Result<u64, String> {
+pub fn keep_ms(text: &str) -> Result<u64, String> {
     match if text == "0" { 0 } else { duration::milliseconds(text)? } {
         ms @ 0..=KEEP_MS_MAX => Ok(ms),
         _ => Err(format!("a state cannot be kept for {text}: the time may be 0 to 30d")),
     }
 }
 
-fn guard_ms(text: &str) -> Result<u64, String> {
+pub fn guard_ms(text: &str) -> Result<u64, String> {
     match duration::milliseconds(text)? {
         ms @ 1..=KEEP_MS_MAX => Ok(ms),
         _ => Err(format!("a guard of {text}: it may last 1ms to 30d")),

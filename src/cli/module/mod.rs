@@ -14,11 +14,12 @@ mod check;
 mod delete;
 mod dev;
 mod digest;
-mod file;
+pub(super) mod file;
 mod interface;
 mod new;
 mod run;
-mod update;
+pub(super) mod update;
+mod users;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};

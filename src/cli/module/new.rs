@@ -51,10 +51,7 @@ impl New {
         for file in files {
             output::line(format_args!("{}/{file}", project.name))?;
         }
-        output::notice(format_args!(
-            "next: statehouse module build {0}, and see {0}/README.md",
-            project.name
-        ));
+        output::notice(format_args!("next: statehouse module dev {0}, and see {0}/README.md", project.name));
         Ok(())
     }
 }

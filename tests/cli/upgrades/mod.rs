@@ -8,7 +8,7 @@ mod modules;
 mod rehearse;
 mod replay;
 mod rollback;
-mod variants;
+pub mod variants;
 
 use std::path::Path;
 

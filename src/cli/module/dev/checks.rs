@@ -26,17 +26,18 @@ pub struct Checks {
 
 impl Checks {
     /// Checks the component of the last build, and reports the results. Dropping the future cancels the
-    /// checks.
+    /// checks. With `roles`, an end user who has them sends the commands of the determinism check.
     pub async fn run(
         &self,
         launcher: &Launcher,
         workspace: &Workspace,
         reporter: &Reporter,
+        roles: &[String],
     ) -> anyhow::Result<()> {
         let command = |subcommand| {
             let (mut command, mut init) = (launcher.command(subcommand), OsString::from("--init=@"));
-            init.push(workspace.init());
-            command.arg(workspace.component()).arg(init);
+            init.push(workspace.init(&reporter.machine));
+            command.arg(workspace.component(&reporter.machine)).arg(init);
             command.args(self.limits.iter().map(|limit| format!("--set={limit}")));
             command
         };
@@ -56,6 +57,9 @@ impl Checks {
         }
         let (mut check, file) = (command("check"), create_output(workspace)?);
         check.args(["--quick", "--count", &COUNT_DEFAULT.to_string()]).stdout(file.try_clone()?);
+        if !roles.is_empty() {
+            check.arg("--as=dev:ann").args(roles.iter().map(|role| format!("--role={role}")));
+        }
         if let Some(commands) = &self.commands {
             check.arg("--commands").arg(commands);
         }

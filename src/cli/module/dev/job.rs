@@ -17,6 +17,7 @@ const GRACE: Duration = Duration::from_secs(1);
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Creates the commands of jobs.
+#[derive(Clone)]
 pub struct Launcher {
     program: PathBuf,
     /// The user's file mode mask. The node narrows that of this process.
@@ -27,10 +28,14 @@ pub struct Launcher {
 
 impl Launcher {
     /// Must be called before the node starts.
-    pub fn new(is_draft: bool) -> anyhow::Result<Launcher> {
+    pub fn new() -> anyhow::Result<Launcher> {
         let mask = umask(Mode::RWXG | Mode::RWXO);
         umask(mask);
-        Ok(Launcher { program: this_program()?, mask, is_draft })
+        Ok(Launcher { program: this_program()?, mask, is_draft: false })
+    }
+
+    pub fn with_draft(self, is_draft: bool) -> Launcher {
+        Launcher { is_draft, ..self }
     }
 
     /// Creates the command `statehouse module SUBCOMMAND`, in a process group of its own.

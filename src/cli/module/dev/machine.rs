@@ -7,8 +7,8 @@ use tokio::task::JoinHandle;
 
 use super::report::{Deployed, Reporter};
 use crate::catalog::REPLICAS_DEFAULT;
+use crate::cli::application::MachineSpec;
 use crate::cli::module::file;
-use crate::cli::typed;
 use crate::error::Error;
 use crate::id::{Digest, Revision};
 use crate::machine::settings::Settings;
@@ -26,11 +26,9 @@ pub struct DevMachine {
     pub node: Node,
     pub reporter: Reporter,
     pub compiler: LocalCompiler,
-    /// The arguments for the machine's creation, and for each upgrade.
-    pub init: Bytes,
-    pub argument: Bytes,
+    pub spec: MachineSpec,
     pub accepts_data_loss: bool,
-    /// The settings from the command line, which are applied before each build is deployed.
+    /// The settings from the file and the command line, which are applied before each build is deployed.
     pub settings: Option<Settings>,
     /// The task that prints events.
     pub events: Option<JoinHandle<()>>,
@@ -58,13 +56,13 @@ impl DevMachine {
         let interface = validate::interface(&component)?;
         let (init, upgrade) = interface.map_or((None, None), |interface| (interface.init, interface.upgrade));
         if present.is_none() {
-            let configuration = typed::hook_input(init.as_ref(), "--init", self.init.clone())?;
+            let configuration = self.spec.init.input(init.as_ref())?;
             self.push(digest, component).await?;
             self.node.create_settled(&name, digest, configuration, REPLICAS_DEFAULT, self.settings).await?;
             self.print_events(Some(Revision::FIRST)).await;
             return Ok((Deployed::Created, digest));
         }
-        let argument = typed::hook_input(upgrade.as_ref(), "--argument", self.argument.clone())?;
+        let argument = self.spec.argument.input(upgrade.as_ref())?;
         self.push(digest, component).await?;
         let upgraded = match self.accepts_data_loss {
             true => self.node.upgrade_machine_with_data_loss(&name, digest, argument).await,
@@ -74,6 +72,17 @@ impl DevMachine {
             Ok(_) => Ok((Deployed::Upgraded, digest)),
             Err(why) => anyhow::bail!("{why}\nIf the old state is in the way, start again with --fresh."),
         }
+    }
+
+    /// Creates a machine of the built-in key-value module, unless it exists.
+    pub async fn deploy_kv(&mut self) -> anyhow::Result<(Deployed, Digest)> {
+        let deployed = if self.module().is_some() { Deployed::Unchanged } else { Deployed::Created };
+        crate::service::create_kv(&self.node, &self.spec.name).await?;
+        anyhow::ensure!(self.node.is_kv(&self.spec.name), "it has another module: start again with --fresh");
+        if let Some(settings) = self.settings {
+            self.node.configure_machine(&self.spec.name, settings).await?;
+        }
+        Ok((deployed, self.node.machine(&self.spec.name)?.module))
     }
 
     /// Uploads the component with its code, which the build has left in the cache.

@@ -1,12 +1,13 @@
-//! `statehouse module dev`: runs a project's machine on a local node, and upgrades it at each save.
+//! `statehouse module dev`: runs an application on a local node, and upgrades its machines at each save.
 //!
 //! The node runs in this process. Builds and checks are child processes, so that a save can cancel them.
 //!
-//! Promises: the machine keeps its state and its last working version whatever a build does; the last save is
+//! Promises: a machine keeps its state and its last working version whatever a build does; the last save is
 //! always built; no child process outlives a stop.
 //!
 //! # Layout
-//! - `session`: the loop; `sources`: watches the files; `job`: runs child processes
+//! - `session`: the loop; `target`: builds and deploys one machine
+//! - `sources`: watches the files; `job`: runs child processes
 //! - `machine`: creates and upgrades the machine; `checks`: the checks after an upgrade
 //! - `workspace`: the command's directory in the project; `report`: its output
 
@@ -16,9 +17,9 @@ mod machine;
 mod report;
 mod session;
 mod sources;
+mod target;
 mod workspace;
 
-use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
@@ -26,67 +27,57 @@ use anyhow::Context;
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::checks::Checks;
 use self::job::Launcher;
-use self::machine::DevMachine;
-use self::report::Reporter;
 use self::session::DevSession;
 use self::sources::Sources;
+use self::target::DevContext;
 use self::workspace::Workspace;
 use crate::address::host_and_port;
 use crate::api::Server;
-use crate::catalog;
+use crate::cli::application::{Application, FileUse, MachineOptions};
 use crate::cli::lifecycle::{self, Daemon};
 use crate::cli::serve::HttpAccess;
 use crate::cli::settings::{self, Assignment};
 use crate::cli::signals::Signals;
-use crate::cli::{ExitCode, Global, Usage, payload};
+use crate::cli::{ExitCode, Global, Usage};
 use crate::client::Client;
 use crate::config::{CLIENT_ADDRESS, ConfigFile, Listen};
 use crate::toolchain::compiler;
-use crate::toolchain::project::{Language, Project};
+use crate::toolchain::project::FILE;
 use crate::wasm::compile::CompileLimits;
 
 /// The default filter of the log: the node's warnings, and every line that the machine prints.
 pub const LOG_FILTER: &str =
     "warn,statehouse::node::replica::applier[{offset}]=debug,statehouse::node::replica::query_log=debug";
 
-/// The project's script for `module run`.
-const SCENARIO: &str = "scenario.txt";
-
-/// Run a project's machine on a local node, and rebuild and upgrade it at each save
+/// Run a project or an application on a local node, and rebuild and upgrade its machines at each save
 #[derive(Debug, Args)]
 #[command(after_help = "The machine keeps its state, also until the next start, in .statehouse/dev in the \
         project. After a failed build or a refused upgrade, the previous version keeps running. After each \
-        upgrade, the project's scenario.txt and `module check` run in the background.\n\n\
+        upgrade, the project's scenario.txt and `module check` run in the background. The roles, \
+        destinations and clients of statehouse.toml are set up too, and a login for development stands in \
+        for its issuers.\n\n\
         Events go to standard output, and the machine's log to standard error.\n\n\
         Examples:\n  \
         statehouse module dev\n  \
         statehouse module dev seats --fresh --init seats=600\n  \
         statehouse module dev bank --watch shared --client 127.0.0.1:0 --http 127.0.0.1:0")]
 pub struct Develop {
-    /// The project's folder
+    /// The folder of the project or application
     #[arg(default_value = ".")]
     directory: PathBuf,
-    /// Name of the machine [default: the project's]
-    #[arg(long)]
-    name: Option<String>,
-    /// Delete the state of earlier runs, and create the machine anew
+    #[command(flatten)]
+    machine: MachineOptions,
+    /// Delete the state of earlier runs, and create the machines anew
     #[arg(long)]
     fresh: bool,
-    /// The configuration that the machine is created with, also in the checks; as for `machine create`
-    #[arg(long, value_name = "TEXT|@FILE|-", allow_negative_numbers = true)]
-    init: Option<OsString>,
-    /// The argument of each upgrade; as for `machine upgrade`
-    #[arg(long, value_name = "TEXT|@FILE|-", allow_negative_numbers = true)]
-    argument: Option<OsString>,
     /// Upgrade even if that loses or hides rows, values, timers or replies
     #[arg(long)]
     accept_data_loss: bool,
-    /// A setting of the machine, as for `machine set`; may be given several times
+    /// A setting of each machine, as for `machine set`; may be given several times
     #[arg(long, value_name = "NAME=VALUE", value_parser = settings::assignment)]
     set: Vec<Assignment>,
-    /// Also watch this file or folder, such as a library outside the project; may be given several times
+    /// Also watch this file or folder, besides the local dependencies; may be given several times
     #[arg(long, value_name = "PATH")]
     watch: Vec<PathBuf>,
     /// Examples of commands for the determinism check; as for `module check`
@@ -111,51 +102,32 @@ pub struct Develop {
 
 impl Develop {
     pub async fn run(self, global: &Global) -> anyhow::Result<ExitCode> {
-        let Project { name, language, .. } = Project::of(&self.directory)?;
-        let name = self.name.clone().unwrap_or(name);
-        catalog::check_name(&name).map_err(|why| Usage(format!("{why}; set another name with --name")))?;
-        // Go links its runtime into every build, so megabytes are compiled at each save.
-        let is_draft = language == Language::Go && !self.optimize;
-        let init = payload::read(self.init.as_deref().unwrap_or_default(), false)?;
-        let argument = payload::read(self.argument.as_deref().unwrap_or_default(), false)?;
-        let project = self.directory.canonicalize()?;
-        let sources = Sources::watch([vec![project.clone()], self.other_sources()?].concat())?;
-        let (compiler, launcher) = (compiler::cached()?.with_draft(is_draft), Launcher::new(is_draft)?);
-        let workspace = Workspace::open(&project)?;
+        let (file, overrides) = (Sources::watch(vec![self.directory.join(FILE)])?, self.machine.read()?);
+        let application = Application::read(&self.directory, FileUse::Development, &overrides)?;
+        if self.commands.is_some() && application.machines.len() > 1 {
+            return Err(
+                Usage("--commands is for a single machine: run `statehouse module check`".into()).into()
+            );
+        }
+        let (root, watched) = (self.directory.canonicalize()?, self.other_sources()?);
+        let (compiler, launcher) = (compiler::cached()?, Launcher::new()?);
+        let workspace = &Workspace::open(&root)?;
 
         let mut signals = Signals::catch()?;
-        let service = self.start_node(&workspace).await?;
-        let reporter = Reporter { json: global.json, machine: name, addresses: service.addresses.clone() };
-        let (node, settings) =
-            (service.node.clone(), (!self.set.is_empty()).then(|| settings::settings(&self.set)));
-        let accepts_data_loss = self.accept_data_loss;
-        let machine = DevMachine {
-            node,
-            reporter,
+        let service = self.start_node(workspace, &application.origins).await?;
+        let (node, addresses) = (service.node.clone(), service.addresses.clone());
+        let context = DevContext {
+            options: &self,
+            global,
+            root,
+            watched,
+            workspace,
             compiler,
-            init,
-            argument,
-            accepts_data_loss,
-            settings,
-            events: None,
+            launcher,
+            node,
+            addresses,
         };
-        let limits = self.set.iter().copied().filter(Assignment::is_input_limit).collect();
-        let checks = Checks { scenario: project.join(SCENARIO), commands: self.commands, limits };
-        let checks = (!self.no_checks).then_some(checks);
-        let workspace = &workspace;
-        let develop = async move {
-            let (is_resumed, file) = (machine.module().is_some(), workspace.init());
-            // The checks of a machine from an earlier run keep the value that it was created with.
-            if self.init.is_some() || !is_resumed || !file.exists() {
-                std::fs::write(&file, &machine.init)
-                    .with_context(|| format!("cannot write {}", file.display()))?;
-            }
-            machine.reporter.ready(&workspace.data(), is_resumed)?;
-            let has_shown_examples = false;
-            DevSession { project, workspace, sources, launcher, machine, checks, has_shown_examples }
-                .run()
-                .await
-        };
+        let develop = DevSession::run(context, application, overrides, file);
         let ended = tokio::select! {
             Err(why) = develop => Some(Err(why)),
             hung_up = hangup() => Some(hung_up),
@@ -176,7 +148,7 @@ impl Develop {
         self.watch.iter().chain(&self.commands).map(resolve).collect()
     }
 
-    async fn start_node(&self, workspace: &Workspace) -> anyhow::Result<Daemon> {
+    async fn start_node(&self, workspace: &Workspace, origins: &[String]) -> anyhow::Result<Daemon> {
         let (client, http) = (self.client.clone(), Some(self.http.clone()));
         let listen = Listen { client, peer: None, http, ..Listen::default() };
         let server = Server::bind(&listen).await.map_err(|why| {
@@ -185,7 +157,8 @@ impl Develop {
             )
         })?;
         let HttpAccess { http_origins, http_public, http_hosts } = &self.http_access;
-        let server = server.with_http_access(http_origins, http_hosts, *http_public)?;
+        let server =
+            server.with_http_access(&[&http_origins[..], origins].concat(), http_hosts, *http_public)?;
         // Only now, so that a mistake in the arguments does not cost the state.
         if self.fresh {
             workspace.delete_data()?;
@@ -196,7 +169,7 @@ impl Develop {
         })?;
         config.compile_seconds_max = CompileLimits::HIGHEST.seconds_max;
         config.disk_reserve_bytes = 0;
-        lifecycle::start(config, server, &listen, file.limits, None).await
+        lifecycle::start(config, server.with_dev_login(&workspace.data()), &listen, file.limits, None).await
     }
 }
 

@@ -28,6 +28,8 @@ pub enum Deployed {
 pub struct Reporter {
     pub json: bool,
     pub machine: String,
+    /// Whether the application has further machines, so that each line must name this one.
+    pub has_siblings: bool,
     pub addresses: Reached,
 }
 
@@ -54,8 +56,8 @@ impl Reporter {
     /// Reports the start of a build, with the file whose change caused it.
     pub fn building(&self, changed: Option<&Path>) -> io::Result<()> {
         let changed = changed.map(|path| output::printable(path.as_os_str().as_encoded_bytes()));
-        let text =
-            changed.as_ref().map_or("building".into(), |path| format!("building, because {path} changed"));
+        let reason = changed.as_ref().map(|path| format!(", because {path} changed")).unwrap_or_default();
+        let text = format!("building{}{reason}", self.mention(" "));
         self.step("building", json!({ "changed": changed }), &text)
     }
 
@@ -82,9 +84,23 @@ impl Reporter {
         self.step("failed", json!({ "step": step, "message": why, "serving": is_serving }), &text)
     }
 
+    /// Reports a client that was written.
+    pub fn generated(&self, directory: &Path) -> io::Result<()> {
+        let directory = output::printable(directory.as_os_str().as_encoded_bytes());
+        self.step(
+            "generated",
+            json!({ "directory": directory }),
+            &format!("generated the client in {directory}"),
+        )
+    }
+
     /// Reports the result of a check, with its findings.
     pub fn checked(&self, check: &str, has_passed: bool, findings: &str) -> io::Result<()> {
-        let mut text = format!("the {check} check {}", if has_passed { "passed" } else { "FAILED" });
+        let mut text = format!(
+            "the {check} check{} {}",
+            self.mention(" of "),
+            if has_passed { "passed" } else { "FAILED" }
+        );
         findings.lines().for_each(|line| text += &format!("\n  {line}"));
         self.step("checked", json!({ "check": check, "passed": has_passed, "message": findings }), &text)
     }
@@ -100,11 +116,13 @@ impl Reporter {
             let (key, value) =
                 (bytes_json(&event.key), typed.unwrap_or_else(|| bytes_json(&event.value).to_string()));
             let fields = format!(r#""revision":{revision},"type":"{kind}","key":{key},"value":{value}"#);
-            return output::line(format_args!(r#"{{"event":{{{fields}}}}}"#));
+            let machine =
+                if self.has_siblings { format!(r#","machine":"{}""#, self.machine) } else { String::new() };
+            return output::line(format_args!(r#"{{"event":{{{fields}{machine}}}}}"#));
         }
         let (key, value) =
             (output::printable(&event.key), typed.unwrap_or_else(|| output::printable(&event.value)));
-        output::line(format!("event {revision} {kind} {key} {value}").trim_end())
+        output::line(format!("event {revision}{} {kind} {key} {value}", self.mention(" of ")).trim_end())
     }
 
     /// Shows people how to call the machine.
@@ -146,13 +164,33 @@ impl Reporter {
         }
     }
 
-    fn step(&self, name: &str, fields: Value, text: &str) -> io::Result<()> {
+    /// The machine's name after `link`, if there are several.
+    fn mention(&self, link: &str) -> String {
+        if self.has_siblings { format!("{link}`{}`", self.machine) } else { String::new() }
+    }
+
+    fn step(&self, name: &str, mut fields: Value, text: &str) -> io::Result<()> {
         if self.json {
+            fields["machine"] = json!(self.machine);
             return output::json(&json!({ name: fields }));
         }
         output::notice(text);
         Ok(())
     }
+}
+
+/// Reports that the node has the whole application, or why the file is not in force.
+pub fn configured(is_json: bool, result: &anyhow::Result<()>) -> io::Result<()> {
+    match (is_json, result.as_ref().map_err(|why| format!("{why:#}"))) {
+        (true, Ok(())) => output::json(&json!({ "configured": {} }))?,
+        (true, Err(why)) => output::json(&json!({ "failed": { "step": "configuration", "message": why } }))?,
+        (false, Ok(())) => {}
+        (false, Err(why)) => output::notice(format_args!(
+            "the configuration failed: {}\nsave a file to try again",
+            output::printable_lines(&why)
+        )),
+    }
+    Ok(())
 }
 
 /// Returns simple arguments for a function: as words for `statehouse call`, and as a JSON object.

@@ -1,129 +1,197 @@
-//! The loop of `module dev`: builds, deploys and checks, and begins again after a save.
+//! The loop of `module dev`: builds the machines that a save affects, configures the node, and runs the
+//! checks.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::path::PathBuf;
-use std::process::Stdio;
+use std::net::Ipv4Addr;
 
-use super::checks::Checks;
-use super::job::{Job, Launcher};
-use super::machine::DevMachine;
-use super::sources::{Edit, EditKind, Sources};
-use super::workspace::Workspace;
-use crate::time::Clock;
+use futures_util::future;
 
-/// A project with its machine.
+use super::report;
+use super::sources::{EditKind, Sources};
+use super::target::{DevContext, DevTarget, DueWork};
+use crate::cli::application::{Application, FileUse, MachineOverrides};
+use crate::cli::deploy::access::configure_locally;
+use crate::cli::output;
+use crate::client::Client;
+
+/// An application on its node.
 pub struct DevSession<'a> {
-    /// The project's directory, as an absolute path.
-    pub project: PathBuf,
-    pub workspace: &'a Workspace,
-    pub sources: Sources,
-    pub launcher: Launcher,
-    pub machine: DevMachine,
-    /// `None` if they are turned off.
-    pub checks: Option<Checks>,
-    /// Whether the user has seen how to call the machine.
-    pub has_shown_examples: bool,
+    context: DevContext<'a>,
+    /// The last valid contents of the file.
+    application: Application,
+    overrides: MachineOverrides,
+    file: Sources,
+    targets: Vec<DevTarget>,
+    /// The sources of each target.
+    sources: Vec<Sources>,
+    /// Whether the file has had roles or destinations during this session.
+    manages_access: bool,
+    /// Whether the user has seen how to call a machine.
+    has_shown_examples: bool,
 }
 
-/// The end of a build.
-enum BuildEnd {
-    /// A source file changed during the build.
-    Cancelled(Edit),
-    /// With a change that the build may have missed, if there was one.
-    Finished { has_succeeded: bool, missed: Option<Edit> },
-}
-
-impl DevSession<'_> {
-    /// Runs until the future is dropped, which ends all child processes.
-    pub async fn run(mut self) -> anyhow::Result<Infallible> {
-        self.machine.resume_events().await;
-        self.machine.reporter.building(None)?;
-        let mut saved = Clock::start();
+impl<'a> DevSession<'a> {
+    /// Runs until the future is dropped, which ends all child processes. `file` watches the application's
+    /// file.
+    pub async fn run(
+        context: DevContext<'a>,
+        application: Application,
+        overrides: MachineOverrides,
+        file: Sources,
+    ) -> anyhow::Result<Infallible> {
+        let (targets, sources, manages_access, has_shown_examples) = (Vec::new(), Vec::new(), false, false);
+        let mut session = DevSession {
+            context,
+            application,
+            overrides,
+            file,
+            targets,
+            sources,
+            manages_access,
+            has_shown_examples,
+        };
+        session.match_targets()?;
+        let first = &session.targets[0].machine;
+        first.reporter.ready(&session.context.workspace.data(), first.module().is_some())?;
         loop {
-            let edit = self.round(saved).await?;
-            self.sources.settle().await?;
-            self.machine
-                .reporter
-                .building(Some(edit.path.strip_prefix(&self.project).unwrap_or(&edit.path)))?;
-            saved = edit.since;
-        }
-    }
-
-    /// Builds, deploys and checks the project. Returns the change that begins the next round.
-    async fn round(&mut self, saved: Clock) -> anyhow::Result<Edit> {
-        let (has_succeeded, missed) = match self.build().await? {
-            BuildEnd::Cancelled(edit) => return Ok(edit),
-            BuildEnd::Finished { has_succeeded, missed } => (has_succeeded, missed),
-        };
-        let is_deployed = if has_succeeded {
-            self.deploy(saved).await?
-        } else {
-            self.machine.reporter.failed("build", "see the errors above", self.machine.module().is_some())?;
-            false
-        };
-        self.show_examples().await;
-        if let Some(edit) = missed {
-            return Ok(edit);
-        }
-        if let Some(checks) = self.checks.as_ref().filter(|_| is_deployed) {
-            tokio::select! {
-                checked = checks.run(&self.launcher, self.workspace, &self.machine.reporter) => checked?,
-                edit = self.sources.next() => return edit,
+            // A machine may post a webhook at its creation. A failure repeats below, and is reported there.
+            drop(session.configure_access(false).await);
+            session.build().await?;
+            if session.targets.iter().all(|target| target.machine.module().is_some()) {
+                let result = session.configure().await;
+                report::configured(session.context.global.json, &result)?;
+                session.show_examples().await;
             }
+            session.check_until_save().await?;
         }
-        self.sources.next().await
     }
 
-    /// Runs `module build`. The tools themselves may write lock files, and rewrite other files with the same
-    /// content. Neither cancels the build, or it would never end.
-    async fn build(&mut self) -> anyhow::Result<BuildEnd> {
-        let mut command = self.launcher.command("build");
-        command.arg(&self.project).args(["--quick", "--out"]).arg(self.workspace.component());
-        command.args(self.machine.reporter.json.then_some("--json")).stdout(Stdio::null());
-        let (mut job, mut missed) = (Job::start(&mut command)?, None);
-        let has_succeeded = loop {
-            tokio::select! {
-                has_succeeded = job.succeeded() => break has_succeeded?,
-                edit = self.sources.next() => {
-                    let edit = edit?;
-                    match edit.kind {
-                        EditKind::Source => return Ok(BuildEnd::Cancelled(edit)),
-                        EditKind::LockFile => missed = Some(edit),
-                        EditKind::Touched => {}
-                    }
+    /// Gives each machine of the file a target. Those that the file has not changed stay as they are.
+    fn match_targets(&mut self) -> anyhow::Result<()> {
+        let mut former = Vec::from_iter(self.targets.drain(..).zip(self.sources.drain(..)));
+        for spec in &self.application.machines {
+            let (mut target, sources) = match former.iter().position(|(it, _)| it.machine.spec == *spec) {
+                Some(position) => former.swap_remove(position),
+                None => DevTarget::new(&self.context, spec)?,
+            };
+            target.machine.reporter.has_siblings = self.application.machines.len() > 1;
+            self.targets.push(target);
+            self.sources.push(sources);
+        }
+        self.manages_access |= !self.application.access.is_empty();
+        Ok(())
+    }
+
+    /// Builds and deploys machines until none is due.
+    async fn build(&mut self) -> anyhow::Result<()> {
+        while let Some(position) = self.targets.iter().position(|it| matches!(it.due, DueWork::Build(_))) {
+            self.targets[position].update(&mut self.sources[position], &self.context.root).await?;
+            // Machines share sources. Files that a build only touches must not start the next one.
+            for (other, (target, sources)) in self.targets.iter_mut().zip(&mut self.sources).enumerate() {
+                if other != position
+                    && let Some(edit) = sources.scan()?
+                    && edit.kind != EditKind::Touched
+                {
+                    target.due = DueWork::Build(Some(edit));
                 }
             }
-        };
-        Ok(match self.sources.scan()? {
-            Some(edit) if edit.kind == EditKind::Source => BuildEnd::Cancelled(edit),
-            Some(edit) if edit.kind == EditKind::LockFile => {
-                BuildEnd::Finished { has_succeeded, missed: Some(edit) }
-            }
-            _ => BuildEnd::Finished { has_succeeded, missed },
-        })
+        }
+        Ok(())
     }
 
-    /// Deploys the last build, and returns whether the machine runs it.
-    async fn deploy(&mut self, saved: Clock) -> anyhow::Result<bool> {
-        self.machine.resume_events().await;
-        let deployed = self.machine.deploy(&self.workspace.component()).await;
-        let reporter = &self.machine.reporter;
-        match &deployed {
-            Ok((deployed, module)) => reporter.deployed(*deployed, *module, saved)?,
-            Err(why) => {
-                let exists = self.machine.module().is_some();
-                reporter.failed(if exists { "upgrade" } else { "creation" }, &format!("{why:#}"), exists)?;
+    /// Writes the clients of the running machines, and sets the roles that name their functions.
+    async fn configure(&mut self) -> anyhow::Result<()> {
+        let mut interfaces = Vec::new();
+        for DevTarget { machine, .. } in &self.targets {
+            let interface = self.context.node.interface(&machine.spec.name).await?;
+            for client in
+                machine.spec.generate_clients(interface.as_deref())?.iter().filter(|it| !it.is_current)
+            {
+                client.write()?;
+                for file in client.paths().filter_map(|path| path.canonicalize().ok()) {
+                    self.sources.iter_mut().for_each(|sources| sources.ignore(&file));
+                }
+                machine.reporter.generated(&client.directory)?;
+            }
+            interfaces.push((machine.spec.name.as_str(), interface));
+        }
+        let access = &self.application.access;
+        access
+            .check_functions(&Vec::from_iter(interfaces.iter().map(|(name, it)| (*name, it.as_deref()))))?;
+        self.configure_access(true).await?;
+        if !access.issuers.is_empty() || access.anonymous.is_some() {
+            let claims = BTreeSet::from_iter(access.issuers.iter().flat_map(|issuer| issuer.claims.clone()));
+            self.context.node.set_development_users(self.user_roles(), claims.into_iter().collect())?;
+        }
+        Ok(())
+    }
+
+    async fn configure_access(&self, has_machines: bool) -> anyhow::Result<()> {
+        if !self.manages_access {
+            return Ok(());
+        }
+        let mut address = self.context.addresses.client;
+        if address.ip().is_unspecified() {
+            address.set_ip(Ipv4Addr::LOCALHOST.into());
+        }
+        // Without the user's token, which is for another cluster.
+        configure_locally(&Client::new([address.to_string()])?, &self.application, has_machines).await
+    }
+
+    /// The roles of all issuers.
+    fn user_roles(&self) -> Vec<String> {
+        let roles = self.application.access.issuers.iter().flat_map(|issuer| issuer.roles.clone());
+        BTreeSet::from_iter(roles).into_iter().collect()
+    }
+
+    /// Runs the checks that are due, and returns once a source has changed, or the file has a new valid text.
+    async fn check_until_save(&mut self) -> anyhow::Result<()> {
+        let (roles, workspace) = (self.user_roles(), self.context.workspace);
+        loop {
+            let targets = &mut self.targets;
+            let checks = async {
+                for target in targets.iter_mut().filter(|target| matches!(target.due, DueWork::Checks)) {
+                    target.check(workspace, &roles).await?;
+                }
+                anyhow::Ok(())
+            };
+            // A machine's own folder may have the file, so the file comes first.
+            let watched = std::iter::once(&mut self.file).chain(&mut self.sources);
+            let edits = future::select_all(watched.map(|sources| Box::pin(sources.next())));
+            let (edit, position) = tokio::select! {
+                Err(why) = checks => return Err(why),
+                (edit, position, _) = edits => (edit?, position),
+            };
+            if let Some(position) = position.checked_sub(1) {
+                self.targets[position].due = DueWork::Build(Some(edit));
+                return Ok(());
+            }
+            self.file.settle().await?;
+            match Application::read(&self.context.options.directory, FileUse::Development, &self.overrides) {
+                Ok(application) => return self.reload(application),
+                Err(why) => report::configured(self.context.global.json, &Err(why))?,
             }
         }
-        self.machine.remove_old_modules().await;
-        Ok(deployed.is_ok())
     }
 
-    /// Shows how to call the machine, the first time that it exists.
+    fn reload(&mut self, application: Application) -> anyhow::Result<()> {
+        let has_lost_issuers =
+            application.access.issuers.is_empty() && !self.application.access.issuers.is_empty();
+        if application.origins != self.application.origins || has_lost_issuers {
+            output::notice(
+                "warning: other origins, and the removal of the last issuer, apply at the next start",
+            );
+        }
+        self.application = application;
+        self.match_targets()
+    }
+
+    /// Shows how to call the first machine, the first time that all exist.
     async fn show_examples(&mut self) {
-        let DevMachine { node, reporter, .. } = &self.machine;
+        let reporter = &self.targets[0].machine.reporter;
         if !self.has_shown_examples
-            && let Ok(interface) = node.interface(&reporter.machine).await
+            && let Ok(interface) = self.context.node.interface(&reporter.machine).await
         {
             reporter.examples(interface.as_deref());
             self.has_shown_examples = true;

@@ -14,6 +14,7 @@ use std::time::Duration;
 use anyhow::ensure;
 
 use crate::time::Clock;
+use crate::toolchain::project::FILE;
 
 /// Maximum number of watched files and directories.
 const ENTRIES_MAX: usize = 50_000;
@@ -107,6 +108,8 @@ pub struct Sources {
     roots: Vec<PathBuf>,
     /// The files that this program's output is redirected to.
     outputs: Vec<FileId>,
+    /// The files of generated clients.
+    generated: BTreeSet<PathBuf>,
     files: BTreeMap<PathBuf, (Stamp, Option<blake3::Hash>)>,
     pause: Duration,
 }
@@ -117,9 +120,35 @@ impl Sources {
         let id = |stream: BorrowedFd| File::from(stream.try_clone_to_owned().ok()?).metadata().ok();
         let outputs = [id(io::stdout().as_fd()), id(io::stderr().as_fd())];
         let outputs = outputs.iter().flatten().map(file_id).collect();
-        let mut sources = Sources { roots, outputs, files: BTreeMap::new(), pause: POLL_INTERVAL };
+        let mut sources = Sources {
+            roots,
+            outputs,
+            generated: BTreeSet::new(),
+            files: BTreeMap::new(),
+            pause: POLL_INTERVAL,
+        };
         sources.scan()?;
         Ok(sources)
+    }
+
+    /// Also watches a path, whose present files are no change.
+    pub fn add(&mut self, root: PathBuf) -> anyhow::Result<()> {
+        if self.roots.iter().any(|known| root.starts_with(known)) {
+            return Ok(());
+        }
+        let wider = Sources::watch([&self.roots[..], &[root]].concat())?;
+        let is_new = |path: &PathBuf| {
+            !self.roots.iter().any(|known| path.starts_with(known)) && !self.generated.contains(path)
+        };
+        self.files.extend(wider.files.into_iter().filter(|(path, _)| is_new(path)));
+        self.roots = wider.roots;
+        Ok(())
+    }
+
+    /// Stops watching a file that this program writes.
+    pub fn ignore(&mut self, file: &Path) {
+        self.files.remove(file);
+        self.generated.insert(file.to_owned());
     }
 
     /// Waits for the next change. Cancel safe.
@@ -172,7 +201,7 @@ impl Sources {
         while let Some((path, depth)) = pending.pop() {
             let Ok(metadata) = path.metadata() else { continue };
             let id = file_id(&metadata);
-            if metadata.is_file() && !self.outputs.contains(&id) {
+            if metadata.is_file() && !self.outputs.contains(&id) && !self.generated.contains(&path) {
                 let changed = (metadata.ctime(), metadata.ctime_nsec());
                 files.insert(path, Stamp { id, bytes: metadata.len(), changed });
                 continue;
@@ -184,8 +213,8 @@ impl Sources {
             }
             let entries = fs::read_dir(&path).into_iter().flatten().flatten();
             // The installation of a Python package writes its folder `build` each time.
-            let is_top =
-                depth == 0 || ["pyproject.toml", "setup.py"].iter().any(|name| path.join(name).exists());
+            let is_top = self.roots.contains(&path)
+                || [FILE, "pyproject.toml", "setup.py"].iter().any(|name| path.join(name).exists());
             let watched = entries.filter(|entry| !is_ignored(&entry.file_name().to_string_lossy(), is_top));
             pending.extend(watched.take(ENTRIES_MAX).map(|entry| (entry.path(), depth + 1)));
             ensure!(

@@ -41,14 +41,25 @@ impl Workspace {
         self.directory.join("data")
     }
 
-    /// The component of the last build.
-    pub fn component(&self) -> PathBuf {
-        self.directory.join("component.wasm")
+    /// The component of a machine's last build.
+    pub fn component(&self, machine: &str) -> PathBuf {
+        self.directory.join(format!("{machine}.wasm"))
     }
 
-    /// The value of `--init`, for the checks.
-    pub fn init(&self) -> PathBuf {
-        self.directory.join("init")
+    /// The configuration of a machine, for the checks.
+    pub fn init(&self, machine: &str) -> PathBuf {
+        self.directory.join(format!("{machine}.init"))
+    }
+
+    /// Writes that file. Without a value, a machine from an earlier run keeps the one that it was created
+    /// with.
+    pub fn write_init(&self, machine: &str, value: Option<&[u8]>, is_resumed: bool) -> anyhow::Result<()> {
+        let file = self.init(machine);
+        // Release 0.3.0 had one file.
+        let former =
+            fs::read(&file).or_else(|_| fs::read(self.directory.join("init"))).ok().filter(|_| is_resumed);
+        fs::write(&file, value.or(former.as_deref()).unwrap_or_default())
+            .with_context(|| format!("cannot write {}", file.display()))
     }
 
     /// The output of the running check.

@@ -1,0 +1,187 @@
+//! Reads the roles, issuers and destinations of an application's file.
+
+use statehouse_internal_client::access::{
+    self, AnonymousAccess, Issuer, Right, RoleGrant, RoleRecord, StrangerLimits,
+};
+use statehouse_internal_server::oidc;
+
+use super::FileUse;
+use super::item::{FileItem, unknown};
+use crate::cli::{Usage, destination, duration, users};
+use crate::client::span;
+use crate::interface::Interface;
+use crate::proto::v1::{DestinationHeader, SetDestinationRequest};
+
+/// The parts of an application that only an administrator can read and change.
+#[derive(Default)]
+pub struct AccessSpec {
+    pub roles: Vec<RoleRecord>,
+    pub anonymous: Option<AnonymousAccess>,
+    /// Only a deployment has their addresses and keys.
+    pub issuers: Vec<Issuer>,
+    /// Each with its place in the file.
+    pub destinations: Vec<(String, SetDestinationRequest)>,
+    /// The grants of `call`, each with its place in the file.
+    calls: Vec<(String, RoleGrant)>,
+}
+
+impl AccessSpec {
+    pub(super) fn read(root: &FileItem, machines: &[&str]) -> Result<AccessSpec, Usage> {
+        let mut spec = AccessSpec::default();
+        for (name, item) in root.table("roles")? {
+            spec.read_role(name, &item, machines)?;
+        }
+        for (name, item) in root.table("issuers")? {
+            spec.issuers.push(issuer(name, &item, &spec.roles)?);
+        }
+        for (name, item) in root.table("destinations")? {
+            spec.destinations.push((item.place(), read_destination(name, &item, machines)?));
+        }
+        Ok(spec)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.roles.is_empty() && self.destinations.is_empty()
+    }
+
+    /// Checks that the functions of all grants exist. Each machine comes with its interface.
+    pub fn check_functions(&self, machines: &[(&str, Option<&Interface>)]) -> Result<(), Usage> {
+        for (place, grant) in &self.calls {
+            let interfaces = machines.iter().filter(|(name, _)| grant.is_on(name)).filter_map(|(_, it)| *it);
+            let names =
+                Vec::from_iter(interfaces.flat_map(|it| it.functions()).map(|(_, it)| it.name.as_str()));
+            let function = grant.function().unwrap_or_default();
+            if names.is_empty() || (function != "*" && !names.contains(&function)) {
+                return Err(Usage(format!("{place}: {}", unknown("function", function, &names))));
+            }
+        }
+        Ok(())
+    }
+
+    fn read_role(&mut self, name: &str, item: &FileItem, machines: &[&str]) -> Result<(), Usage> {
+        item.allow_keys(&["grants", "anonymous", "limits"])?;
+        access::check_name("role", name).map_err(|why| item.error(why))?;
+        if name == access::ROOT {
+            return Err(item.error("this role is built in: choose another name"));
+        }
+        let mut role = RoleRecord { name: name.into(), grants: Vec::new() };
+        for grant in item.list("grants", |grant| self.read_grants(grant, machines))?.concat() {
+            if !role.grants.contains(&grant) {
+                role.grants.push(grant);
+            }
+        }
+        role.check().map_err(|why| item.error(why))?;
+        if item.optional("anonymous", FileItem::flag)? == Some(true) {
+            if let Some(grant) = role.grants.iter().find(|grant| grant.function().is_none()) {
+                return Err(item.error(format_args!("an anonymous role can only grant `call`, not {grant}")));
+            }
+            let anonymous = AnonymousAccess { role: name.into(), limits: limits(item, true)? };
+            if let Some(other) = self.anonymous.replace(anonymous) {
+                return Err(
+                    item.error(format_args!("only one role can be anonymous, and {:?} is", other.role))
+                );
+            }
+        } else if let Some(limits) = item.get("limits") {
+            return Err(limits.error("only issuers and the anonymous role have limits"));
+        }
+        self.roles.push(role);
+        Ok(())
+    }
+
+    /// Reads one entry of `grants`. The right `call` gives a grant for each function.
+    fn read_grants(&mut self, item: &FileItem, machines: &[&str]) -> Result<Vec<RoleGrant>, Usage> {
+        item.allow_keys(&["right", "machine", "functions", "prefix"])?;
+        let names = Vec::from_iter(Right::ALL.iter().map(|right| right.name()).chain(["call"]));
+        let right = Right::ALL.get(item.require("right")?.choice("right", &names)?).copied();
+        let machine = item.optional("machine", |it| machine_pattern(it, machines))?.unwrap_or_default();
+        let has_keys = right.is_some_and(Right::is_of_keys);
+        for (key, applies, rights) in
+            [("functions", right.is_none(), "`call`"), ("prefix", has_keys, "`read` and `write`")]
+        {
+            if let Some(surplus) = item.get(key).filter(|_| !applies) {
+                return Err(surplus.error(format_args!("this is only for {rights}")));
+            }
+        }
+        let Some(right) = right else {
+            item.require("machine")?;
+            item.require("functions")?;
+            return item.list("functions", |function| {
+                let grant = RoleGrant::call(&machine, &function.text()?);
+                self.calls.push((function.place(), grant.clone()));
+                Ok(grant)
+            });
+        };
+        let prefix = item.optional("prefix", FileItem::text)?.unwrap_or_default();
+        let (key, range_end) = if has_keys { span(prefix.into_bytes(), true) } else { Default::default() };
+        let grant = RoleGrant { right: right.into(), machine, key, range_end };
+        grant.check().map_err(|why| item.error(why))?;
+        Ok(vec![grant])
+    }
+}
+
+/// Reads the name of a machine of the application, or the beginning of some followed by `*`.
+fn machine_pattern(item: &FileItem, machines: &[&str]) -> Result<String, Usage> {
+    let pattern = RoleGrant { machine: item.text()?, ..RoleGrant::default() };
+    match machines.iter().any(|machine| pattern.is_on(machine)) {
+        true => Ok(pattern.machine),
+        false => Err(item.error(unknown("machine", &pattern.machine, machines))),
+    }
+}
+
+fn limits(owner: &FileItem, is_anonymous: bool) -> Result<Option<StrangerLimits>, Usage> {
+    let mut limits = StrangerLimits::default();
+    let names = Vec::from_iter(limits.in_force(is_anonymous).into_iter().map(|(name, _)| name));
+    owner.optional("limits", |table| table.allow_keys(&names))?;
+    for (name, item) in owner.table("limits")? {
+        item.parsed(|text| {
+            limits.set(name, users::limits::assignment(&format!("{name}={text}"))?.1, is_anonymous)
+        })?;
+    }
+    Ok(Some(limits))
+}
+
+fn issuer(name: &str, item: &FileItem, roles: &[RoleRecord]) -> Result<Issuer, Usage> {
+    item.allow_keys(&["url", "audience", "roles", "claims", "keys", "ca", "limits"])?;
+    let names = Vec::from_iter(roles.iter().map(|role| role.name.as_str()));
+    let roles = item.list("roles", |name| {
+        let role = &roles[name.choice("role", &names)?];
+        match role.grants.iter().find(|grant| !grant.suits_end_users()) {
+            Some(grant) => {
+                Err(name.error(format_args!("end users cannot have {grant}: move it to another role")))
+            }
+            None => Ok(role.name.clone()),
+        }
+    })?;
+    if roles.is_empty() {
+        return Err(item.error("its users could do nothing: list their `roles`"));
+    }
+    let (claims, limits) = (item.list("claims", FileItem::text)?, limits(item, false)?);
+    let mut issuer = Issuer { name: name.into(), roles, claims, limits, ..Issuer::default() };
+    let (url, _) = (item.require("url")?, item.require("audience")?);
+    if item.file.purpose == FileUse::Deployment {
+        (issuer.url, issuer.audiences) = (url.text()?, item.list("audience", FileItem::text)?);
+        issuer.authorities = item.optional("ca", FileItem::text)?.unwrap_or_default();
+        let keys = item.optional("keys", |keys| keys.parsed(oidc::parse_key_set))?;
+        (issuer.has_fixed_keys, issuer.keys) = (keys.is_some(), keys.unwrap_or_default());
+        oidc::check_issuer(&issuer).map_err(|why| item.error(why))?;
+    }
+    Ok(issuer)
+}
+
+fn read_destination(name: &str, item: &FileItem, machines: &[&str]) -> Result<SetDestinationRequest, Usage> {
+    item.allow_keys(&["url", "secret", "machines", "headers", "timeout"])?;
+    let (url, secret, _) = (item.require("url")?, item.require("secret")?, item.require("machines")?);
+    let machines = item.list("machines", |machine| machine_pattern(machine, machines))?;
+    let mut request =
+        SetDestinationRequest { name: name.into(), machines, ..SetDestinationRequest::default() };
+    if item.file.purpose != FileUse::MachinesOnly {
+        request.url = url.text()?;
+        request.secret = destination::decode_secret(&secret.secret()?, &secret.place())?;
+        for (name, value) in item.table("headers")? {
+            request.headers.push(DestinationHeader { name: name.into(), value: value.text()? });
+        }
+        let timeout = item.optional("timeout", |timeout| timeout.parsed(duration::timeout))?;
+        request.timeout_ms = timeout.unwrap_or_default().as_millis() as u64;
+    }
+    Ok(request)
+}

@@ -1,0 +1,155 @@
+//! Reads an application from `statehouse.toml`: its machines, roles, issuers and destinations.
+//!
+//! A project whose file lists no machines is an application with one. Nothing here asks a cluster.
+//!
+//! # Layout
+//! - `item`: values with their lines, from the file, from variables and from other files
+//! - `machines`: the table `machines`; `access`: the tables `roles`, `issuers` and `destinations`
+
+mod access;
+mod item;
+mod machines;
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use clap::Args;
+
+pub use self::access::AccessSpec;
+use self::item::{ApplicationFile, FileItem};
+pub use self::machines::{MachineCode, MachineSpec};
+use super::{Usage, payload};
+use crate::toolchain::project::{APPLICATION_KEYS, FILE, PROJECT_KEYS, Project};
+use crate::{api, catalog};
+
+const MACHINES_MAX: usize = 100;
+
+/// The reason for reading the file, which decides the variables that must be set.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum FileUse {
+    Deployment,
+    /// Needs no values of issuers and destinations.
+    MachinesOnly,
+    /// Prefers the values marked `dev`, and needs no addresses of issuers.
+    Development,
+}
+
+/// The contents of the file.
+pub struct Application {
+    /// In the order of the file; at least one.
+    pub machines: Vec<MachineSpec>,
+    pub access: AccessSpec,
+    /// The web pages that may call the node of `module dev`.
+    pub origins: Vec<String>,
+}
+
+// Options for an application with one machine.
+#[derive(Debug, Args)]
+pub struct MachineOptions {
+    /// Name of the machine, if the file lists none [default: the project's]
+    #[arg(long)]
+    name: Option<String>,
+    /// The configuration that this machine is created with; as for `machine create`
+    #[arg(long, value_name = "TEXT|@FILE|-", allow_negative_numbers = true)]
+    init: Option<OsString>,
+    /// The argument of its upgrades; as for `machine upgrade`
+    #[arg(long, value_name = "TEXT|@FILE|-", allow_negative_numbers = true)]
+    argument: Option<OsString>,
+}
+
+/// The values of [`MachineOptions`], which replace those of the file.
+#[derive(Default, PartialEq)]
+pub struct MachineOverrides {
+    name: Option<String>,
+    init: Option<Bytes>,
+    argument: Option<Bytes>,
+}
+
+impl MachineOptions {
+    pub fn read(&self) -> anyhow::Result<MachineOverrides> {
+        let read = |value: &Option<OsString>| value.as_deref().map(|it| payload::read(it, false)).transpose();
+        Ok(MachineOverrides {
+            name: self.name.clone(),
+            init: read(&self.init)?,
+            argument: read(&self.argument)?,
+        })
+    }
+}
+
+impl Application {
+    pub fn read(
+        directory: &Path,
+        purpose: FileUse,
+        overrides: &MachineOverrides,
+    ) -> anyhow::Result<Application> {
+        let file = ApplicationFile::read(directory, purpose)?;
+        let tree = file.parse()?;
+        let root = FileItem::root(&file, &tree);
+        root.allow_keys(&[&PROJECT_KEYS[..], &APPLICATION_KEYS].concat())?;
+        let mut machines = read_machines(&root)?;
+        if let (Some(_), Some(listed)) = (&overrides.name, root.get("machines")) {
+            return Err(listed.error("this table names the machines: leave out --name").into());
+        }
+        if let [machine] = &mut machines[..] {
+            machine.override_with(overrides);
+            catalog::check_name(&machine.name)
+                .map_err(|why| Usage(format!("{why}; set another name with --name")))?;
+        } else if *overrides != MachineOverrides::default() {
+            let text = format!("--init and --argument are for a single machine: set these in {FILE}");
+            return Err(Usage(text).into());
+        }
+        let access = AccessSpec::read(&root, &Vec::from_iter(machines.iter().map(|machine| &*machine.name)))?;
+        let origins = root.optional("dev", |table| {
+            table.allow_keys(&["origins"])?;
+            table.list("origins", |origin| origin.parsed(api::parse_origin))
+        })?;
+        Ok(Application { machines, access, origins: origins.unwrap_or_default() })
+    }
+}
+
+fn read_machines(root: &FileItem) -> anyhow::Result<Vec<MachineSpec>> {
+    let (listed, directory) = (root.table("machines")?, &root.file.directory);
+    if let Some((_, item)) = listed.get(MACHINES_MAX) {
+        return Err(item
+            .error(format_args!("an application has at most {MACHINES_MAX} machines: split it"))
+            .into());
+    }
+    if listed.is_empty() {
+        if let Some(table) = APPLICATION_KEYS.iter().find_map(|key| root.get(key))
+            && root.get("name").is_none()
+        {
+            return Err(table.error("the file has no machine: add `[machines.NAME]` with its `path`").into());
+        }
+        let project = Project::of(directory)?;
+        let name = project.name.clone();
+        return Ok(vec![MachineSpec::new(name, MachineCode::Project(directory.canonicalize()?, project))]);
+    }
+    let (mut machines, mut folders) = (Vec::new(), BTreeSet::new());
+    for (name, item) in listed {
+        let machine = MachineSpec::read(name, &item)?;
+        if let Some((_, folder)) = machine.clients.iter().find(|(_, folder)| !folders.insert(folder.clone()))
+        {
+            return Err(item
+                .error(format_args!("two clients have the folder {folder:?}: give each its own"))
+                .into());
+        }
+        machines.push(machine);
+    }
+    Ok(machines)
+}
+
+/// The folders of an application's projects. Needs none of its secrets.
+pub fn project_folders(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let file = ApplicationFile::read(directory, FileUse::MachinesOnly)?;
+    let tree = file.parse()?;
+    let listed = FileItem::root(&file, &tree).table("machines")?;
+    let mut folders = BTreeSet::from_iter(listed.is_empty().then(|| directory.to_owned()));
+    for (_, item) in listed.iter().filter(|(_, item)| item.get("module").is_none()) {
+        folders.insert(
+            item.optional("path", FileItem::text)?.map_or(directory.to_owned(), |it| directory.join(it)),
+        );
+    }
+    Ok(folders.into_iter().collect())
+}

@@ -1,0 +1,149 @@
+//! Finds the reasons not to deploy that only the cluster knows. Changes nothing, but uploads modules.
+
+use std::time::Duration;
+
+use anyhow::Context;
+
+use super::machines::{MachineTarget, PlannedUpgrade};
+use super::plan::{DeployAction, DeployPlan};
+use crate::cli::machine::rehearse;
+use crate::cli::{output, typed};
+use crate::client::Client;
+use crate::error::Error;
+use crate::id::Digest;
+use crate::interface::breaking_changes;
+use crate::proto::v1::{DescribeMachineRequest, StartRehearsalRequest};
+use crate::toolchain::terminal::progress::Progress;
+use crate::trial::shadow::rehearsal::report::{FindingKind, RehearsalReport};
+
+/// How often, and at which interval, busy nodes are asked for a rehearsal. Those of interrupted deployments
+/// end within that time.
+const STARTS_MAX: u32 = 60;
+const START_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Checks the open steps of a plan, and adds the findings to it.
+pub async fn run(client: &Client, plan: &mut DeployPlan<'_>, is_json: bool) -> anyhow::Result<()> {
+    for step in plan.steps.iter_mut().filter(|step| !step.is_done) {
+        let failed = format!("nothing was changed: cannot {}", step.title());
+        prepare(client, &step.action).await.context(failed.clone())?;
+        let DeployAction::Upgrade(upgrade) = &step.action else { continue };
+        let MachineTarget { spec, options, .. } = upgrade.target;
+        let mut refusals = compare(client, upgrade, &mut step.details).await.context(failed.clone())?;
+        if refusals.is_empty() && !options.no_rehearsal {
+            let report = run_rehearsal(client, upgrade).await;
+            let report =
+                report.context("its rehearsal, which --no-rehearsal skips, failed").context(failed)?;
+            if !is_json && report.problems() > 0 {
+                output::notice(format_args!("{}\n", rehearse::report_text(&report)));
+            }
+            refusals.extend(objection(&report, options.accept_differences));
+            step.details.push(summary(&report));
+            plan.rehearsals.push(report);
+        }
+        plan.refusals
+            .extend(refusals.iter().map(|why| format!("{}: {}", spec.name, output::printable_lines(why))));
+    }
+    Ok(())
+}
+
+/// Checks the right to change a step's machine, and uploads its module.
+async fn prepare(client: &Client, action: &DeployAction<'_>) -> anyhow::Result<()> {
+    let (name, artifact) = match action {
+        DeployAction::Create(target, _) | DeployAction::Upgrade(PlannedUpgrade { target, .. }) => {
+            (target.spec.name.as_str(), Some(target.artifact))
+        }
+        DeployAction::Configure(name, _) | DeployAction::Replicate(name, _) => (*name, None),
+        _ => return Ok(()),
+    };
+    // A question about any module needs the right `manage`, also before the machine exists.
+    let request =
+        DescribeMachineRequest { name: name.into(), module: Digest([0; 32]).to_string(), local: false };
+    match (client.describe(request).await, artifact) {
+        (Err(denied @ Error::Denied(_)), _) => Err(denied.into()),
+        (_, Some(artifact)) => artifact.upload(client).await,
+        (_, None) => Ok(()),
+    }
+}
+
+/// Compares the worlds, interfaces and tables. Returns the reasons to refuse, and adds warnings to `details`.
+async fn compare(
+    client: &Client,
+    upgrade: &PlannedUpgrade<'_>,
+    details: &mut Vec<String>,
+) -> anyhow::Result<Vec<String>> {
+    let (MachineTarget { spec, artifact, options }, command) = (upgrade.target, upgrade.command());
+    if let Ok(digest) = artifact.module.parse()
+        && client.module(digest).await?.world != client.machine(&spec.name).await?.world
+    {
+        return Ok(vec![
+            "the module has another world, but a machine keeps its own: choose a new name".into(),
+        ]);
+    }
+    let mut refusals = Vec::new();
+    let present = typed::module_interface(client, &spec.name, &upgrade.present).await?;
+    for change in present.iter().flat_map(|present| breaking_changes(present, artifact.interface.as_ref())) {
+        match options.force {
+            true => details.push(format!("warning: this breaks clients: {change}")),
+            false => refusals.push(format!("this would break clients, which --force accepts: {change}")),
+        }
+    }
+    let mut tables = command.compare(client, &artifact.module, true).await?.context(
+        "the node's release cannot check it: upgrade Statehouse on all nodes, or use `statehouse machine \
+         upgrade`",
+    )?;
+    if !options.accept_data_loss {
+        let losses = tables.data_losses.drain(..);
+        refusals.extend(
+            losses.map(|loss| {
+                format!("this would lose or hide data, which --accept-data-loss accepts: {loss}")
+            }),
+        );
+    }
+    details.extend(command.warnings(&tables));
+    Ok(refusals)
+}
+
+async fn run_rehearsal(client: &Client, upgrade: &PlannedUpgrade<'_>) -> anyhow::Result<RehearsalReport> {
+    let (machine, module) = (upgrade.target.spec.name.clone(), upgrade.target.artifact.module.clone());
+    let _progress = Progress::start(format!("rehearsing the upgrade of {machine}"));
+    let request =
+        StartRehearsalRequest { machine, module, argument: upgrade.argument.clone(), follow: false };
+    let mut starts = 1;
+    loop {
+        match client.start_rehearsal(request.clone()).await {
+            Err(Error::LimitReached(_)) if starts < STARTS_MAX => starts += 1,
+            started => return rehearse::await_report(client, &started?).await,
+        }
+        tokio::time::sleep(START_INTERVAL).await;
+    }
+}
+
+/// The reason to refuse an upgrade after its rehearsal. Interfaces and tables were judged before.
+fn objection(report: &RehearsalReport, accepts_differences: bool) -> Option<String> {
+    let calls = report.queries.iter().chain(&report.waiting).map(|calls| &calls.findings);
+    let all = calls.chain(report.migration.iter().map(|it| &it.findings)).chain([&report.findings]);
+    let mut findings = all.flat_map(|findings| &findings.0);
+    let crash = findings.find(|it| matches!(it.kind, FindingKind::Crash | FindingKind::Unreadable));
+    let differences = report.problems() - report.breaking_changes.len() - report.data_losses.len();
+    if let Some(why) = report.migration.as_ref().and_then(|migration| migration.failure.as_ref()) {
+        Some(format!("the migration fails in the rehearsal: {why}"))
+    } else if let Some(finding) = crash {
+        Some(format!(
+            "`{}` fails in the rehearsal, with the present settings. Correct it, or give --no-rehearsal",
+            finding.group
+        ))
+    } else if let Some(why) = &report.interruption {
+        Some(format!("the rehearsal ended early: {why}. Try again, or give --no-rehearsal"))
+    } else {
+        let text = "the rehearsal has found differences. If you intend them, give --accept-differences";
+        (differences > 0 && !accepts_differences).then(|| text.into())
+    }
+}
+
+fn summary(report: &RehearsalReport) -> String {
+    let (inputs, queries) = (report.inputs, report.queries.as_ref().map_or(0, |calls| calls.tried));
+    // The advice after the first sentence is for `machine rehearse`.
+    let doubt = report.why_inconclusive().and_then(|why| why.split(". ").next());
+    let doubt = doubt.map(|why| format!("; inconclusive, because {why}")).unwrap_or_default();
+    format!("rehearsed: inputs {inputs}, queries {queries}, problems {}{doubt}", report.problems())
+}

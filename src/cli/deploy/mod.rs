@@ -1,0 +1,234 @@
+//! `statehouse deploy`: makes a cluster match an application's sources and its file.
+//!
+//! It reads the cluster, builds, plans, checks, and then takes the steps. It keeps no record of its own, so a
+//! run after an interruption simply plans the steps that are left.
+//!
+//! Promises: a refusal comes before the first step. Before each step and after the last, the plan is made
+//! anew from the cluster; a step that the first plan did not have shows another's change, and ends the
+//! deployment.
+//!
+//! # Layout
+//! - `artifact`: builds modules, and recognizes those of the same sources
+//! - `plan`: the steps, and their output; `machines`, `access`: read the cluster, and plan their part
+//! - `checks`: uploads modules, and checks and rehearses upgrades
+
+pub(super) mod access;
+mod artifact;
+mod checks;
+mod machines;
+mod plan;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use futures_util::future;
+
+use self::access::{AccessState, Unlisted};
+use self::artifact::Artifact;
+use self::machines::{DeployedMachine, MachineTarget};
+use self::plan::{DeployAction, DeployPlan};
+use super::application::{Application, FileUse, MachineOptions};
+use super::generate::GeneratedClient;
+use super::{Global, output};
+use crate::client::Client;
+
+/// How often, and at which interval, a node is asked again if it does not show a finished step yet.
+const LOOKS_MAX: u32 = 300;
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Build an application, and create or upgrade its machines, roles, issuers and destinations
+#[derive(Debug, Args)]
+#[command(
+    after_help = "The folder has a project, or a statehouse.toml that lists several. Every upgrade is \
+        checked and rehearsed before anything changes, and then guarded. With unchanged sources nothing \
+        changes. After an interruption, run it again.\n\n\
+        Examples:\n  \
+        statehouse deploy\n  \
+        statehouse deploy shop --dry-run\n  \
+        statehouse deploy bank --name staging --accept-differences"
+)]
+pub struct Deploy {
+    /// The folder of the project or application
+    #[arg(default_value = ".")]
+    directory: PathBuf,
+    #[command(flatten)]
+    machine: MachineOptions,
+    /// Print the plan and run its checks, for which modules are uploaded, but take no step
+    #[arg(long)]
+    dry_run: bool,
+    /// Upgrade even if the rehearsal finds other answers, rows, events or costs
+    #[arg(long)]
+    accept_differences: bool,
+    /// Upgrade even if that loses or hides rows, values, timers or replies
+    #[arg(long)]
+    accept_data_loss: bool,
+    /// Upgrade even if a module would break clients
+    #[arg(long)]
+    force: bool,
+    /// Do not rehearse; interfaces and tables are still checked
+    #[arg(long)]
+    no_rehearsal: bool,
+    /// Deploy this build even if its sources run already, or were rolled back
+    #[arg(long)]
+    redeploy: bool,
+    /// How to treat rights that the file does not list [default: refuse to deploy]
+    #[arg(long, value_name = "ACTION")]
+    unlisted: Option<Unlisted>,
+    /// Leave out roles, issuers and destinations, which need an administrator
+    #[arg(long, conflicts_with = "unlisted")]
+    machines_only: bool,
+    /// Deploy roles to a cluster without users, in which callers without a token may do everything
+    #[arg(long)]
+    without_users: bool,
+}
+
+/// The parts of a cluster that an application concerns.
+struct ClusterView {
+    /// In the order of the application's machines.
+    machines: Vec<Option<DeployedMachine>>,
+    access: Option<AccessState>,
+}
+
+/// A deployment whose builds are done.
+struct Deployment<'a> {
+    options: &'a Deploy,
+    client: &'a Client,
+    application: &'a Application,
+    targets: Vec<MachineTarget<'a>>,
+    clients: Vec<GeneratedClient>,
+}
+
+impl Deploy {
+    pub async fn run(self, global: &Global) -> anyhow::Result<()> {
+        let purpose = if self.machines_only { FileUse::MachinesOnly } else { FileUse::Deployment };
+        let application = &Application::read(&self.directory, purpose, &self.machine.read()?)?;
+        let client = &global.client()?;
+        // Before the builds, so that a faster deployment of newer sources is noticed, and not replaced.
+        let view = self.read_cluster(client, application).await?;
+        let artifacts = Artifact::build_all(client, &application.machines, self.redeploy).await?;
+        let targets = application.machines.iter().zip(&artifacts);
+        let targets =
+            Vec::from_iter(targets.map(|(spec, artifact)| MachineTarget { spec, artifact, options: &self }));
+        let (mut interfaces, mut clients) = (Vec::new(), Vec::new());
+        for MachineTarget { spec, artifact, .. } in &targets {
+            interfaces.push((spec.name.as_str(), artifact.interface.as_ref()));
+            clients.extend(spec.generate_clients(artifact.interface.as_ref())?);
+        }
+        application.access.check_functions(&interfaces)?;
+
+        let deployment = Deployment { options: &self, client, application, targets, clients };
+        let mut plan = deployment.plan(&view)?;
+        let result = deployment.carry_out(&mut plan, global.json).await;
+        if global.json {
+            plan::print(plan.to_json(self.dry_run, result.is_ok()))?;
+        }
+        result
+    }
+
+    async fn read_cluster(&self, client: &Client, application: &Application) -> anyhow::Result<ClusterView> {
+        let machines = application.machines.iter().map(|spec| DeployedMachine::read(client, &spec.name));
+        let machines = future::try_join_all(machines).await?;
+        let access =
+            if self.machines_only { None } else { AccessState::read(client, &application.access).await? };
+        Ok(ClusterView { machines, access })
+    }
+}
+
+impl Deployment<'_> {
+    /// Orders the steps so that each finds those that it needs: code uses destinations and other machines,
+    /// and a grant names functions.
+    fn plan(&self, view: &ClusterView) -> anyhow::Result<DeployPlan<'_>> {
+        let (mut plan, options, application) = (DeployPlan::default(), self.options, self.application);
+        if let Some(access) = &view.access {
+            access.plan_destinations(application, options.unlisted, &mut plan);
+        }
+        let mut machines = Vec::from_iter(self.targets.iter().zip(&view.machines));
+        machines.sort_by_key(|(_, found)| found.is_some());
+        for (target, found) in machines {
+            target.plan(found.as_ref(), &mut plan)?;
+        }
+        if let Some(access) = &view.access {
+            access.check_users(application, options.without_users, &mut plan);
+            access.plan_roles(application, options.unlisted, &mut plan);
+            access.plan_issuers(application, options.unlisted, &mut plan);
+        } else if !application.access.is_empty() {
+            plan.warnings.push("roles, issuers and destinations were not compared with the file".into());
+        }
+        for client in self.clients.iter().filter(|client| !client.is_current) {
+            let name = client.directory.display().to_string();
+            plan.add("write", "client", &name, DeployAction::WriteClient(client));
+        }
+        // New code must never run under a right that the file has dropped.
+        plan.steps.sort_by_key(|step| !step.is_revocation());
+        Ok(plan)
+    }
+
+    async fn carry_out(&self, plan: &mut DeployPlan<'_>, is_json: bool) -> anyhow::Result<()> {
+        let report = |line: &str| if is_json { Ok(()) } else { plan::print(line) };
+        if plan.refusals.is_empty() {
+            self.confirm(plan).await?;
+            checks::run(self.client, plan, is_json).await?;
+        }
+        if !is_json {
+            plan.print()?;
+        }
+        ensure!(plan.refusals.is_empty(), "nothing was changed:\n  {}", plan.refusals.join("\n  "));
+        if self.options.dry_run {
+            return report(if plan.steps.is_empty() {
+                "nothing to change"
+            } else {
+                "a dry run: nothing was changed"
+            });
+        }
+        self.confirm(plan).await?;
+        while let Some(position) = plan.steps.iter().position(|step| !step.is_done) {
+            let (title, progress) = (plan.steps[position].title(), plan.progress());
+            let notes = plan.steps[position].action.apply(self.client).await.with_context(|| {
+                format!("the deployment stopped {progress}, and can be run again: cannot {title}")
+            })?;
+            plan.steps[position].is_done = true;
+            if !is_json {
+                output::notice(format_args!("done: {title}"));
+                notes.iter().for_each(|note| output::notice(format_args!("  {note}")));
+            }
+            plan.steps[position].details.extend(notes);
+            self.confirm(plan).await?;
+        }
+        for target in &self.targets {
+            target.await_tables(self.client).await?;
+        }
+        // A guard may have fired meanwhile.
+        self.confirm(plan).await?;
+        report(if plan.steps.is_empty() { "nothing to change" } else { "deployed" })
+    }
+
+    /// Fails unless the cluster needs only the plan's open steps. Marks those that it no longer needs.
+    async fn confirm(&self, plan: &mut DeployPlan<'_>) -> anyhow::Result<()> {
+        let stopped = format!("the deployment stopped {}", plan.progress());
+        for _ in 0..LOOKS_MAX {
+            let view = self.options.read_cluster(self.client, self.application).await;
+            let fresh = self.plan(&view.with_context(|| format!("{stopped}, and can be run again"))?)?;
+            ensure!(fresh.refusals.is_empty(), "{stopped}:\n  {}", fresh.refusals.join("\n  "));
+            if let Some(step) = fresh.steps.iter().find(|step| !plan.has(step)) {
+                bail!(
+                    "{stopped}, because another deployment or an operator has changed the {} meanwhile. \
+                     Check that your sources are the newest, and run it again",
+                    step.subject()
+                );
+            }
+            let mut of_cluster =
+                plan.steps.iter().filter(|it| !matches!(it.action, DeployAction::WriteClient(_)));
+            if !of_cluster.any(|step| step.is_done && fresh.has(step)) {
+                plan.steps.iter_mut().for_each(|step| step.is_done |= !fresh.has(step));
+                return Ok(());
+            }
+            tokio::time::sleep(LOOK_INTERVAL).await;
+        }
+        bail!(
+            "{stopped}, because a step was undone, or the node does not show it: see `statehouse deploy \
+             --dry-run`"
+        )
+    }
+}

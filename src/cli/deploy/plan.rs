@@ -1,0 +1,169 @@
+//! The steps of a deployment: carries them out, and prints them without their secrets.
+
+use std::fmt::{Debug, Display};
+
+use bytes::Bytes;
+use serde_json::{Value, json};
+use statehouse_internal_client::access::{AnonymousAccess, Issuer, RoleGrant};
+
+use super::machines::{MachineTarget, PlannedUpgrade};
+use crate::cli::generate::GeneratedClient;
+use crate::cli::output;
+use crate::client::Client;
+use crate::machine::settings::Settings;
+use crate::proto::v1::SetDestinationRequest;
+use crate::trial::shadow::rehearsal::report::RehearsalReport;
+
+/// The differences between an application and a cluster.
+#[derive(Default)]
+pub struct DeployPlan<'a> {
+    pub steps: Vec<DeployStep<'a>>,
+    /// Differences that stay, and limits of the steps.
+    pub warnings: Vec<String>,
+    /// The reasons not to begin, each with its remedy.
+    pub refusals: Vec<String>,
+    pub rehearsals: Vec<RehearsalReport>,
+}
+
+/// One change.
+pub struct DeployStep<'a> {
+    verb: &'static str,
+    kind: &'static str,
+    name: String,
+    /// Identifies the state that the step replaces. It is never printed.
+    replaced: String,
+    pub details: Vec<String>,
+    pub action: DeployAction<'a>,
+    pub is_done: bool,
+}
+
+pub enum DeployAction<'a> {
+    SetDestination(SetDestinationRequest),
+    /// With the machine's configuration.
+    Create(MachineTarget<'a>, Bytes),
+    Upgrade(PlannedUpgrade<'a>),
+    Configure(&'a str, Box<Settings>),
+    Replicate(&'a str, u32),
+    /// Also adds the role if it is missing.
+    Grant(String, Vec<RoleGrant>),
+    Revoke(String, Vec<RoleGrant>),
+    SetAnonymous(AnonymousAccess),
+    SetIssuer(Box<Issuer>),
+    RemoveIssuer(String),
+    WriteClient(&'a GeneratedClient),
+}
+
+impl DeployAction<'_> {
+    /// Makes the change, and returns notes for the user.
+    pub async fn apply(&self, client: &Client) -> anyhow::Result<Vec<String>> {
+        let late_nodes = match self {
+            Self::Create(target, init) => {
+                return target.create(client, init.clone()).await.map(|()| Vec::new());
+            }
+            Self::Upgrade(upgrade) => return upgrade.apply(client).await,
+            Self::WriteClient(generated) => return generated.write().map(|()| Vec::new()),
+            Self::Configure(name, change) => {
+                client.configure_machine(name, **change).await.map(|_| Vec::new())?
+            }
+            Self::Replicate(name, replicas) => {
+                client.set_replicas(name, *replicas).await.map(|_| Vec::new())?
+            }
+            Self::SetDestination(request) => client.set_destination(request.clone()).await?.late_nodes,
+            Self::Grant(role, grants) => {
+                client.ensure_role(role).await?;
+                client.change_grants(role, Vec::new(), grants.clone()).await?
+            }
+            Self::Revoke(role, grants) => client.change_grants(role, grants.clone(), Vec::new()).await?,
+            Self::SetAnonymous(anonymous) => client.set_anonymous(anonymous.clone()).await?,
+            Self::SetIssuer(issuer) => client.set_issuer(Issuer::clone(issuer)).await?,
+            Self::RemoveIssuer(name) => client.remove_issuer(name).await?,
+        };
+        let warning =
+            |node| format!("warning: cannot reach {node}; the change applies there once it catches up");
+        Ok(late_nodes.into_iter().map(warning).collect())
+    }
+}
+
+impl DeployStep<'_> {
+    pub fn replacing(&mut self, state: impl Debug) -> &mut Self {
+        self.replaced = format!("{state:?}");
+        self
+    }
+
+    pub fn is_revocation(&self) -> bool {
+        matches!(self.verb, "revoke" | "remove")
+    }
+
+    pub fn subject(&self) -> String {
+        let link = if matches!(self.kind, "settings" | "replicas" | "grants") { " of" } else { "" };
+        format!("{}{link} {}", self.kind, output::printable(self.name.as_bytes()))
+    }
+
+    pub fn title(&self) -> String {
+        format!("{} {}", self.verb, self.subject())
+    }
+}
+
+impl<'a> DeployPlan<'a> {
+    pub fn add(
+        &mut self,
+        verb: &'static str,
+        kind: &'static str,
+        name: &str,
+        action: DeployAction<'a>,
+    ) -> &mut DeployStep<'a> {
+        let (name, replaced, details) = (name.to_owned(), String::new(), Vec::new());
+        self.steps.push(DeployStep { verb, kind, name, replaced, details, action, is_done: false });
+        self.steps.last_mut().expect("a step was just added")
+    }
+
+    /// Whether it has a step for the same subject in the same state.
+    pub fn has(&self, step: &DeployStep) -> bool {
+        self.steps
+            .iter()
+            .any(|own| (own.kind, &own.name, &own.replaced) == (step.kind, &step.name, &step.replaced))
+    }
+
+    pub fn progress(&self) -> String {
+        format!(
+            "after {} of {} steps",
+            self.steps.iter().filter(|step| step.is_done).count(),
+            self.steps.len()
+        )
+    }
+
+    pub fn print(&self) -> anyhow::Result<()> {
+        for step in &self.steps {
+            print(step.title())?;
+            step.details
+                .iter()
+                .try_for_each(|line| print(format_args!("  {}", output::printable_lines(line))))?;
+        }
+        self.warnings
+            .iter()
+            .for_each(|line| output::notice(format_args!("warning: {}", output::printable_lines(line))));
+        Ok(())
+    }
+
+    pub fn to_json(&self, is_dry_run: bool, has_succeeded: bool) -> Value {
+        let steps = self.steps.iter().map(|DeployStep { verb, kind, name, details, is_done, .. }| {
+            json!({ "action": verb, "kind": kind, "name": name, "details": details, "done": is_done })
+        });
+        json!({
+            "dry_run": is_dry_run,
+            "succeeded": has_succeeded,
+            "steps": Value::from_iter(steps),
+            "warnings": self.warnings,
+            "refusals": self.refusals,
+            "rehearsals": self.rehearsals,
+        })
+    }
+}
+
+/// Prints a line. A closed pipe must not end a deployment, which would then pass for a success.
+pub fn print(line: impl Display) -> anyhow::Result<()> {
+    match output::line(line) {
+        Err(why) if why.kind() != std::io::ErrorKind::BrokenPipe => Err(why.into()),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,80 @@
+//! Rights that the file no longer lists, secrets during a rotation, and the rights of the deployer.
+
+use super::{Checkout, FILE, Node, Variant, assert_stopped, changes, run, run_with};
+
+#[test]
+fn rights_that_the_file_has_lost_need_a_decision() {
+    let (node, checkout) = (Node::temporary(&[]), Checkout::new());
+    checkout.deploy(&node, "").ok();
+    let table = |name: &str| FILE.split("\n\n").find(|table| table.starts_with(name)).unwrap();
+    for (removed, finding, step) in [
+        (", \"email\"", "grants `call shop email`", "revoke grants customer"),
+        ("anonymous = true", "callers without a token have", "revoke anonymous role visitor"),
+        (table("[roles.visitor]"), "grants `call shop balance`", "revoke grants visitor"),
+        (table("[issuers.login]"), "the issuer login gives the role", "remove issuer login"),
+    ] {
+        checkout.edit(removed, "");
+        assert_stopped(checkout.deploy(&node, ""), &["nothing was changed", finding, "--unlisted revoke"]);
+        let kept = checkout.deploy(&node, "--unlisted keep");
+        assert!(kept.ok() == "nothing to change" && kept.stderr.contains(finding), "{kept:?}");
+        assert_eq!(checkout.steps(&node, "--unlisted revoke"), step);
+        assert_eq!(checkout.steps(&node, ""), "");
+        checkout.write("statehouse.toml", FILE);
+        checkout.deploy(&node, "").ok();
+    }
+
+    checkout.edit("machines = [\"shop\"]", "machines = [\"fees\"]");
+    checkout.edit(", \"email\"", ", \"close\"");
+    assert_stopped(checkout.deploy(&node, ""), &["payments admits shop"]);
+    let steps = "revoke grants customer, change destination payments, change role customer";
+    assert_eq!(checkout.steps(&node, "--unlisted revoke"), steps);
+
+    run(&node, "destination rotate payments").ok();
+    checkout.edit("hidden-path", "hidden-other");
+    assert_eq!(checkout.deploy(&node, "").ok(), "change destination payments\n  new url\ndeployed");
+    assert_eq!(run(&node, "destination list --json").json()[0]["secrets"], 2);
+
+    checkout.write("statehouse.toml", "[machines.shop]\npath = \"shop\"\n[machines.fees]\npath = \"shop\"");
+    let done = checkout.deploy(&node, "");
+    assert_eq!(done.ok(), "nothing to change");
+    assert!(
+        ["payments stays", "\"customer\"", "\"visitor\""].iter().all(|it| done.stderr.contains(it)),
+        "{done:?}"
+    );
+}
+
+#[test]
+fn a_missing_right_of_the_deployer_is_named_before_any_change() {
+    let (node, checkout) = (Node::audited(&[]), Checkout::new());
+    assert_stopped(run_with(&mut checkout.command(&node, ""), b""), &["has no users", "auth enable"]);
+    let password = "correct horse battery";
+    run(&node, "role add ci").ok();
+    run_with(&mut node.command(["user", "add", "ci", "--role", "ci"]), password.as_bytes()).ok();
+    run_with(&mut node.command(["auth", "enable"]), password.as_bytes()).ok();
+    let [root, ci] = ["root", "ci"]
+        .map(|user| run_with(&mut node.command(["login", user]), password.as_bytes()).ok().to_owned());
+    let grant = |rights: &str| run(&node, &format!("--token={root} role grant ci {rights}")).ok().to_owned();
+    let deploy = |options: &str| {
+        let mut command = checkout.command(&node, options);
+        run_with(
+            command.arg("--machines-only").env("STATEHOUSE_TOKEN", &ci).env_remove("PAYMENTS_SECRET"),
+            b"",
+        )
+    };
+    grant("manage --machine shop");
+    grant("watch --machine fees");
+    assert_stopped(checkout.deploy(&node, &format!("--token={ci}")), &["administrator", "--machines-only"]);
+    for (missing, rights) in [("upload", "upload"), ("fees", "manage --machine fees")] {
+        let before = changes(&node);
+        assert_stopped(deploy(""), &["nothing was changed", missing]);
+        assert_eq!(changes(&node), before);
+        grant(rights);
+    }
+    let done = deploy("");
+    assert!(done.ok().ends_with("deployed") && done.stderr.contains("were not compared"), "{done:?}");
+
+    checkout.save("shop/machine.bin", Variant::Good);
+    assert_stopped(deploy(""), &["nothing was changed", "--no-rehearsal"]);
+    grant("query --machine shop");
+    assert_eq!(checkout.steps(&node, &format!("shop --token={ci}")), "upgrade machine shop");
+}

@@ -1,0 +1,40 @@
+//! `module dev` with several machines, their roles and their clients.
+
+use super::{Checkout, SECRET, Variant};
+use crate::harness::process::program;
+use crate::module::dev::Dev;
+
+#[test]
+fn a_save_rebuilds_only_its_machine_and_the_file_is_read_again() {
+    let checkout = Checkout::new();
+    checkout.edit("\"https://login.invalid\"", "{ env = \"UNSET_ISSUER\" }");
+    checkout.edit("\"PAYMENTS_SECRET\"", &format!("\"UNSET_SECRET\", dev = \"{SECRET}\""));
+    checkout.write("shop/package.json", r#"{"dependencies": {"shared": "file:../shared"}}"#);
+    checkout.write("shared/package.json", "{}");
+    let mut command = program();
+    command.args(["module", "dev", "--no-checks"]).env("STATEHOUSE_CACHE_DIR", checkout.path("cache"));
+    let mut dev = Dev::start(command.current_dir(checkout.path("")));
+    dev.next("configured");
+    assert!(dev.run(&["destination", "list"]).ok().contains("payments"));
+    dev.run(&["call", "fees", "open", "ann", "a"]).ok();
+    dev.run(&["call", "shop", "open", "ann", "a", "--as", "ann"]).ok();
+    let deposit = ["call", "shop", "deposit", "ann", "5", "--as", "ann"];
+    dev.run(&deposit).failed(1, &["deposit"]);
+
+    checkout.edit("\"email\"", "\"deposti\"");
+    assert!(dev.next("failed")["message"].as_str().unwrap().contains("did you mean \"deposit\"?"));
+    checkout.edit("deposti", "deposit");
+    dev.next("configured");
+    assert_eq!(dev.run(&deposit).ok(), "5");
+    dev.run(&["call", "shop", "email", "ann", "--as", "ann"]).failed(1, &["email"]);
+
+    checkout.write("shared/index.js", "");
+    let building = dev.next("building");
+    assert!(building["machine"] == "shop" && building["changed"] == "shared/index.js", "{building}");
+    dev.next("configured");
+    checkout.save("shop/machine.bin", Variant::RemovedFunction);
+    assert_eq!(dev.next("upgraded")["machine"], "shop");
+    assert_eq!(dev.next("generated")["directory"], "./client");
+    checkout.save("fees.wasm", Variant::RemovedFunction);
+    assert_eq!(dev.next("building")["machine"], "fees");
+}
