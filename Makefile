@@ -165,6 +165,17 @@ test-peers: ## lint the comparison with Valkey and PostgreSQL, which is a packag
 test-crate: prepare ## package the crates, build the packages in an empty folder, and run the demo with that build
 	.ci/crate
 
+.PHONY: test-install
+test-install: prepare ## install the last commit with `cargo install --git`, and run the demo with that program
+	.ci/crate git
+
+.PHONY: test-applications
+test-applications: prepare ## deploy the auction to three nodes with TLS and users: again, interrupted, and with a fault
+	tests/guests/install js
+	$(TESTED_BUILD)
+	PATH="$${STATEHOUSE_TOOLS:-$(TOOLS)}/guests/py/bin:$$PATH" STATEHOUSE="$$CARGO_TARGET_DIR/debug/statehouse" \
+		python3 -B tests/typed/deployment.py
+
 .PHONY: test-upgrade
 test-upgrade: $(RELEASES:%=test-upgrade-%) ## upgrade a running cluster of each release node by node, and go back, under load
 
@@ -186,6 +197,11 @@ test-console: prepare ## drive the console in headless Chromium
 	$(TESTED_BUILD)
 	tests/console/run "$$CARGO_TARGET_DIR/debug/statehouse"
 
+.PHONY: test-auction
+test-auction: prepare ## drive examples/auction and the React hooks in headless Chromium
+	$(TESTED_BUILD)
+	tests/auction/run "$$CARGO_TARGET_DIR/debug/statehouse"
+
 .PHONY: test-deploy
 test-deploy: ## check the alerts, the dashboard, the systemd unit and the Helm chart, without a build
 	tests/deploy/check
@@ -200,8 +216,20 @@ test-package: prepare ## package a quick build or BINARY=path, install it in a f
 	deploy/package "$(or $(BINARY),$(CARGO_TARGET_DIR)/debug/statehouse)" "$$CARGO_TARGET_DIR/packages"
 	tests/deploy/packages "$$CARGO_TARGET_DIR/packages"
 
+.PHONY: test-libraries
+test-libraries: prepare ## build and test projects that depend on the libraries' packages (ARGS=python selects)
+	tests/guests/install rust js python
+	$(TESTED_BUILD)
+	rm -rf "$$CARGO_TARGET_DIR/libraries"
+	deploy/libraries "$$CARGO_TARGET_DIR/libraries"
+	tests/deploy/libraries "$$CARGO_TARGET_DIR/debug/statehouse" "$$CARGO_TARGET_DIR/libraries" $(ARGS)
+
+.PHONY: libraries
+libraries: ## package the libraries as a wheel, an npm archive and crates in dist/libraries, without a build
+	deploy/libraries dist/libraries
+
 .PHONY: package
-package: ## build a .deb, a .tar.gz and an OCI image in dist/ (ARCH=arm64 for Arm; BINARY=path skips the build)
+package: libraries ## also build a .deb, a .tar.gz and an OCI image in dist/ (ARCH=arm64 for Arm; BINARY=path skips the build)
 	$(if $(BINARY),,ROCKSDB_COMPILE=1 $(MAKE) $(if $(CROSS),build,build-optimized))
 	deploy/package "$(or $(BINARY),$(PACKAGED))" dist$(addprefix /,$(CROSS))
 
@@ -228,9 +256,9 @@ lint: ## check the formatting, clippy's lints, and the dependencies (licences, s
 	shellcheck $(addprefix .ci/,crate prepare rocksdb run suites) $(addprefix tests/released/,build check-client) \
 		tests/guests/go-env.sh tests/harness/compiler.sh tests/races/run guests/quickjs/fuzz/run \
 		guests/quickjs/build src/toolchain/rust/rustc-wrapper.sh $$(grep -lr '^#!.*bash' tests/typed)
-	shellcheck --external-sources benches/versus_peers/run
+	shellcheck --external-sources benches/versus_peers/run tests/auction/run tests/harness/browser.sh
 	$(TOOLS)/ruff/bin/ruff check --no-cache $(addprefix tests/released/,library make projects upgrade) tests/typed/*.py \
-		tests/typed/run tests/typed/rust/run benches/instances.py benches/tables.py deploy/bill-of-materials
+		tests/typed/run tests/typed/rust/run benches/figures.py benches/instances.py benches/tables.py deploy/bill-of-materials
 
 .PHONY: audit
 audit: ## look for known vulnerabilities of the dependencies (downloads their database from GitHub)
