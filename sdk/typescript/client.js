@@ -2,20 +2,21 @@
 
 import { Batches } from "./batch.js";
 import { t as types } from "./codec.js";
-import { Connection, DIGITS, Problem, checkMs, jsonOf } from "./connection.js";
-import { CodecError, Refusal, StatehouseError, TYPED_ERROR } from "./errors.js";
+import { Connection, DIGITS, Problem, checkMs, jsonOf, problemOf, publicError } from "./connection.js";
+import { CodecError, Refusal, StatehouseError, TYPED_ERROR, within } from "./errors.js";
 import { fromUtf8, isJsonObject, parse, show } from "./json.js";
 import { Lease, remove } from "./lease.js";
+import { LiveQuery, Subscriptions } from "./live.js";
 import { checkOptions, surplus, unknownOptions } from "./options.js";
-import { Sessions } from "./session.js";
+import { Sessions, sendWithKey } from "./session.js";
 import { Signature } from "./signature.js";
 import { watch } from "./watch.js";
 
-export { CodecError, Lease, Refusal, Signature, StatehouseError };
+export { CodecError, Lease, LiveQuery, Refusal, Signature, StatehouseError };
 export { Decimal } from "./decimal.js";
 export { DuplicateError, IndexNotReadyError } from "./errors.js";
 
-/** @import { AnyType, CaseOf, Fields, Names, RecordOf, Type, VariantOf } from "./codec.js" */
+/** @import { AnyType, CaseOf, Fields, Names, RecordOf, VariantOf } from "./codec.js" */
 /** @import { Answer, Request } from "./connection.js" */
 
 /**
@@ -25,12 +26,25 @@ export { DuplicateError, IndexNotReadyError } from "./errors.js";
  */
 
 /**
+ * @template T
+ * @template {unknown[]} [A=[data: T]]
+ * @typedef {import("./codec.js").Type<T, A>} Type
+ */
+
+/**
  * The arguments of a signature.
  * @template {{args: unknown}} S
  * @typedef {Infer<S["args"]>} Args
  */
 
 /** @typedef {import("./watch.js").WatchOptions} WatchOptions */
+/** @typedef {import("./live.js").LiveOptions} LiveOptions */
+/** @typedef {import("./tokens.js").Token} Token */
+
+/**
+ * @template R
+ * @typedef {import("./live.js").LiveState<R>} LiveState
+ */
 
 /**
  * @template E
@@ -64,6 +78,7 @@ export { DuplicateError, IndexNotReadyError } from "./errors.js";
 
 /** How long `close` tries to end the session and the leases, which otherwise expire. */
 const CLOSE_TIMEOUT_MS = 2000;
+const DAY_MS = 86_400_000;
 const CLIENT_OPTIONS = [
   "addresses",
   "machine",
@@ -92,12 +107,13 @@ export const t = types;
  * Converts a refusal to the function's typed error, if it is one.
  * @param {unknown} error
  * @param {AnyType | undefined} type
+ * @param {import("./json.js").Json} [json] The problem, if it has been parsed.
  */
-function typedError(error, type) {
+function typedError(error, type, json) {
   if (!type || !(error instanceof Problem) || error.reason !== "REFUSED") return error;
   if (Number(error.details["code"]) !== TYPED_ERROR) return error;
   try {
-    const problem = parse(error.text, 1);
+    const problem = json ?? parse(error.text, 1);
     const data = type.read((isJsonObject(problem) ? problem["error"] : null) ?? null, "answer");
     return new Refusal(type.wit(), data, error.message, {
       status: Number(error.status),
@@ -157,12 +173,14 @@ function checkCall(name, body, options) {
 
 /**
  * Calls one machine. It tries all nodes until a call's time is over, and applies each command exactly once.
+ * A generated client also has the members with `$` under plain names, which a machine's functions may take.
  * @template [E=undefined]
  */
 export class Client {
   #connection;
   #batches;
   #sessions;
+  #subscriptions;
   #path;
   #event;
   #lastIndex = 0n;
@@ -185,7 +203,13 @@ export class Client {
     checkClientOptions(options);
     this.#path = `/v1/machines/${machine}`;
     this.#batches = new Batches(this.#path);
-    this.#sessions = new Sessions(this.#connection, this.#path, checkMs(sessionTtlMs, "sessionTtlMs"));
+    checkMs(sessionTtlMs, "sessionTtlMs");
+    const connection = this.#connection;
+    const newSessions = () => new Sessions(connection, this.#path, sessionTtlMs, connection.tokens.user);
+    this.#sessions = newSessions();
+    // The former user's session expires, since their last commands may still be under way.
+    this.$onUserChange(() => (this.#sessions = newSessions()));
+    this.#subscriptions = new Subscriptions(connection, this.#path, () => this.#lastIndex);
     this.#event = event;
   }
 
@@ -249,6 +273,61 @@ export class Client {
   }
 
   /**
+   * @template {Fields} F
+   * @template R
+   * @param {Signature<F, R>} signature
+   * @param {RecordOf<F>} args
+   * @param {LiveOptions} [options]
+   * @param {never} [extra]
+   * @returns {LiveQuery<R>}
+   */
+  $live(signature, args, options = {}, extra = undefined) {
+    const { name } = signature;
+    const call = `"function":"${name}","arguments":${signature.args.encode(args, name)}`;
+    const own = optionsOf(signature, options, extra);
+    checkOptions(name, own, ["refreshMs", "signal"]);
+    const { refreshMs, signal } = own;
+    if (
+      refreshMs !== undefined &&
+      !(Number.isInteger(refreshMs) && refreshMs >= 100 && refreshMs <= DAY_MS)
+    ) {
+      throw new TypeError(`refreshMs: expected 100 to ${DAY_MS}, found ${show(refreshMs)}`);
+    }
+    const key = refreshMs === undefined ? call : `${call},"refresh-ms":${refreshMs}`;
+    return new LiveQuery(this.#subscriptions, key, (answer) => decodeLive(signature, answer), signal);
+  }
+
+  /**
+   * Waits until the live queries show the effects of all commands that have returned.
+   * @param {CallOptions} [options]
+   */
+  async $caughtUp(options = {}) {
+    checkOptions("caughtUp", options, ["signal", "timeoutMs"]);
+    await this.#connection.call(options, ({ signal }) => this.#subscriptions.catchUp(signal));
+  }
+
+  /**
+   * Replaces the token. If it is another user's or a function, live queries forget their answers at once.
+   * @param {Token} token
+   */
+  $setToken(token) {
+    this.#connection.setToken(token);
+  }
+
+  /**
+   * Calls a listener whenever the user changes, until the returned function is called.
+   * @param {() => void} listener
+   * @returns {() => void}
+   */
+  $onUserChange(listener) {
+    const { tokens } = this.#connection;
+    /** @param {boolean} isOtherUser */
+    const filtered = (isOtherUser) => isOtherUser && listener();
+    tokens.listeners.add(filtered);
+    return () => void tokens.listeners.delete(filtered);
+  }
+
+  /**
    * Starts a watch: `for await (const { event } of await client.watch())`. It resumes at any node, without
    * gaps or duplicates, until the loop ends, the signal aborts or the client is closed.
    * @param {WatchOptions} [options]
@@ -279,7 +358,12 @@ export class Client {
         const sentAt = performance.now();
         const { id } = jsonOf((await connection.send(attempts, request, true)).bytes);
         attempts.signal.throwIfAborted();
-        const lease = new Lease(connection, this.#path, { id: BigInt(id), ttlMs, sentAt });
+        const lease = new Lease(connection, this.#path, {
+          id: BigInt(id),
+          ttlMs,
+          sentAt,
+          user: attempts.user,
+        });
         this.#leases.add(lease);
         lease.signal.addEventListener("abort", () => this.#leases.delete(lease));
         return lease;
@@ -288,7 +372,7 @@ export class Client {
   }
 
   /**
-   * Cancels calls and watches, and ends the session and the leases. They expire if no node answers.
+   * Cancels calls, watches and live queries, and ends the session and the leases. They expire if no node answers.
    * @param {unknown} [extra]
    */
   async close(extra) {
@@ -299,7 +383,7 @@ export class Client {
     const options = { timeoutMs: CLOSE_TIMEOUT_MS };
     const request = this.#sessions.closeRequest();
     this.#closing ??= Promise.allSettled([
-      request && remove(this.#connection, request, options),
+      request && remove(this.#connection, request, options, this.#sessions.user),
       ...Array.from(this.#leases, (lease) => lease.revoke(options)),
     ]);
     await this.#closing;
@@ -321,9 +405,9 @@ export class Client {
     /** @type {Request} */
     const request = { method: "POST", path: `${this.#path}/${name}`, body, batches: this.#batches };
     return await this.#call(options, throws, (attempts) => {
+      attempts.checkUser();
       if (key === undefined) return this.#sessions.send(attempts, request);
-      const keyed = { ...request, headers: { "Idempotency-Key": key } };
-      return connection.retry(attempts, () => connection.send(attempts, keyed, true));
+      return sendWithKey(connection, attempts, request, key);
     });
   }
 
@@ -343,7 +427,9 @@ export class Client {
     /** @type {Request} */
     const request = { method: "POST", path, body, batches: this.#batches };
     return await this.#call(options, throws, (attempts) =>
-      connection.retry(attempts, () => connection.send(attempts, request)),
+      connection
+        .retry(attempts, () => connection.send(attempts, request))
+        .finally(() => attempts.checkUser()),
     );
   }
 
@@ -373,10 +459,36 @@ function decodeAnswer({ name, returns }, bytes, applied) {
   try {
     return returns.decode(fromUtf8(bytes), "answer", `${name}: answer`);
   } catch (cause) {
-    if (!(cause instanceof CodecError)) throw cause;
-    throw new StatehouseError("BAD_RESPONSE", `${cause.message}; generate the client again`, {
-      applied,
-      cause,
-    });
+    throw badAnswer(cause, applied);
   }
+}
+
+/**
+ * Returns the value of a live query, or throws as a single call does.
+ * @template R
+ * @param {Signature<any, R>} signature
+ * @param {import("./channel.js").WireAnswer} answer
+ */
+function decodeLive({ name, returns, throws }, { status, body = null }) {
+  if (status !== 200) {
+    const error = typedError(problemOf(JSON.stringify(body), status), throws, body);
+    throw error instanceof Problem ? publicError(error, false) : error;
+  }
+  try {
+    return returns.read(body, "answer");
+  } catch (cause) {
+    throw badAnswer(within(`${name}: answer`, cause), "no");
+  }
+}
+
+/**
+ * @param {unknown} cause
+ * @param {"no" | "unknown"} applied
+ */
+function badAnswer(cause, applied) {
+  if (!(cause instanceof CodecError)) return cause;
+  return new StatehouseError("BAD_RESPONSE", `${cause.message}; generate the client again`, {
+    applied,
+    cause,
+  });
 }

@@ -4,11 +4,14 @@ import { Scope, Timeout, sleep, until } from "./abort.js";
 import { isDirect, sendDirectly } from "./direct.js";
 import { DuplicateError, IndexNotReadyError, StatehouseError } from "./errors.js";
 import { show } from "./json.js";
+import { Tokens } from "./tokens.js";
+
+/** @import { Token, User } from "./tokens.js" */
 
 /**
  * @typedef {object} ConnectionOptions
  * @property {string | readonly string[]} addresses The nodes' HTTP addresses, as a list or with commas.
- * @property {string | undefined} [token]
+ * @property {Token} [token] A token, or a function that is asked for it before each call.
  * @property {string | undefined} [user] With `password`. The client logs in again when its token ends.
  * @property {string | undefined} [password]
  * @property {number | undefined} [timeoutMs] The limit of a call with all its attempts (30 seconds).
@@ -34,8 +37,20 @@ import { show } from "./json.js";
 
 /** @typedef {{status: number, index?: string | null, bytes: Uint8Array}} Answer */
 
+/**
+ * One attempt at one node.
+ * @typedef {object} Exchange
+ * @property {Scope} scope
+ * @property {string | undefined} token
+ * @property {string | undefined} socketUrl The request's address as a WebSocket, in a browser.
+ * @property {(body?: string, signal?: AbortSignal) => Promise<Response>} open Starts a stream.
+ * @property {(noteDoubt: () => void) => Promise<Answer>} read Makes a call.
+ * @property {(error: unknown) => Problem} failed Chooses the node and the token of the next attempt.
+ */
+
 export const DIGITS = /^\d+$/;
 const LOGIN = "/v1/login";
+const DOUBT = "; the command may have been applied";
 const PAUSE_MS_MIN = 25;
 const PAUSE_MS_MAX = 1000;
 /** Logins in a row for one call, after a node has rejected the token. */
@@ -44,6 +59,11 @@ const LOGINS_MAX = 2;
 const NOT_SENT = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$|CERT|^UNABLE_TO_VERIFY/;
 /** These errors are the stored outcome of a command, so they also settle its earlier attempts. */
 const OUTCOMES = ["REFUSED", "DUPLICATE", "INDEX_NOT_READY", "GUEST_FAILED"];
+
+/** Whether this is a page or its worker. */
+export function isBrowser() {
+  return "WebSocket" in globalThis && ("document" in globalThis || "importScripts" in globalThis);
+}
 
 /** A failed attempt. */
 export class Problem extends StatehouseError {
@@ -174,9 +194,17 @@ export class Attempts {
   /** @type {Problem | undefined} */
   last;
 
-  /** @param {import("./abort.js").Signal} signal */
-  constructor(signal) {
+  /**
+   * @param {import("./abort.js").Signal} signal
+   * @param {User} user The user of all attempts.
+   */
+  constructor(signal, user) {
     this.signal = signal;
+    this.user = user;
+  }
+
+  checkUser() {
+    if (this.user.ended.aborted) throw new Problem("USER_CHANGED", "the client's user has changed", false);
   }
 }
 
@@ -203,9 +231,28 @@ export class Connection {
     this.#addresses = list.map((address) => baseUrl(address.trim()));
     this.#fetch = fetch;
     this.#credentials = user === undefined ? undefined : JSON.stringify({ user, password });
-    this.#token = user === undefined ? Promise.resolve(token) : undefined;
     this.timeoutMs = checkMs(timeoutMs, "timeoutMs");
     this.attemptTimeoutMs = checkMs(attemptTimeoutMs, "attemptTimeoutMs");
+    this.tokens = new Tokens(token, this.closed, timeoutMs);
+  }
+
+  /** @param {Token} token */
+  setToken(token) {
+    if (this.#credentials !== undefined) throw new TypeError("a client with a password takes no token");
+    this.tokens.set(token);
+  }
+
+  /**
+   * Asks the token function, if there is one, and returns the user.
+   * @param {Attempts} attempts
+   */
+  async askForToken({ signal }, refresh = false) {
+    const asking = (refresh ? this.tokens.refresh() : this.tokens.ask()).catch(
+      ({ reason, message, cause }) => {
+        throw new Problem(reason, message, false, { cause });
+      },
+    );
+    return await until(asking, signal);
   }
 
   /** @param {string} [hint] */
@@ -218,14 +265,15 @@ export class Connection {
    * @template T
    * @param {{signal?: AbortSignal | undefined, timeoutMs?: number | undefined}} options
    * @param {(attempts: Attempts) => Promise<T>} run
-   * @param {boolean} [outlivesClose]
+   * @param {User} [owner] The user of a lease or session that the call ends. Such a call outlives `close`.
    */
-  async call({ signal, timeoutMs = this.timeoutMs }, run, outlivesClose = false) {
+  async call({ signal, timeoutMs = this.timeoutMs }, run, owner = undefined) {
     checkMs(timeoutMs, "timeoutMs");
-    const scope = new Scope(signal, outlivesClose ? undefined : this.closed).limit(timeoutMs);
-    const attempts = new Attempts(scope);
+    const scope = new Scope(signal, owner ? undefined : this.closed).limit(timeoutMs);
+    const attempts = new Attempts(scope, owner ?? this.tokens.user);
     try {
       scope.throwIfAborted();
+      if (!owner && this.tokens.hasFunction) attempts.user = await this.askForToken(attempts);
       return await run(attempts);
     } catch (error) {
       throw finalError(error, attempts);
@@ -259,6 +307,7 @@ export class Connection {
    */
   async backOff(attempts, error) {
     if (!(error instanceof Problem && error.mayRetry)) throw error;
+    if (error.reason === "UNAUTHENTICATED" && attempts.logins++ >= LOGINS_MAX) throw error;
     attempts.last = error;
     const rounds = ++attempts.failures / this.#addresses.length;
     if (!Number.isInteger(rounds)) return;
@@ -298,17 +347,23 @@ export class Connection {
    * Logs in if necessary, and prepares one attempt at the current node.
    * @param {Attempts} attempts
    * @param {Request} request
+   * @returns {Promise<Exchange>}
    */
   async prepare(attempts, request) {
     const { path, batches, attemptTimeoutMs = Infinity } = request;
-    if (path !== LOGIN) this.#token ??= this.#logIn();
+    const { user } = attempts;
+    if (path !== LOGIN && this.#credentials !== undefined) this.#token ??= this.#logIn();
     const login = path === LOGIN ? undefined : this.#token;
-    const token = await until(Promise.resolve(login), attempts.signal);
+    if (user.isRefused && !user.ended.aborted) await this.askForToken(attempts, true);
+    const token = await until(login ?? Promise.resolve(user.token), attempts.signal);
+    // A former user may still end their leases and their session.
+    if (request.method !== "DELETE") attempts.checkUser();
     const node = this.#current;
     const address = /** @type {string} */ (this.#addresses[node]);
     const scope = new Scope(attempts.signal).limit(Math.min(attemptTimeoutMs, this.attemptTimeoutMs));
-    const open = async () => {
-      const response = await this.#transmit(address, token, request, scope.signal);
+    /** @type {Exchange["open"]} */
+    const open = async (body, signal = scope.signal) => {
+      const response = await this.#transmit(address, token, body ? { ...request, body } : request, signal);
       if (!response.ok) throw problemOf(await response.text(), response.status);
       return response;
     };
@@ -321,17 +376,17 @@ export class Connection {
     };
     return {
       scope,
+      token,
+      socketUrl: batches || this.#fetch || !isBrowser() ? undefined : address.replace("http", "ws") + path,
       open,
-      /** @type {(noteDoubt: () => void) => Promise<Answer>} */
       read: (noteDoubt) =>
         batches
           ? batches.send(this.#route(address, token), { request, signal: scope, noteDoubt }, sendAlone)
           : sendAlone(),
-      /** @param {unknown} error */
       failed: (error) => {
         const cause = scope.aborted ? scope.reason : error;
         const problem = error instanceof Problem ? error : networkProblem(cause, address);
-        const isCancelled = scope.aborted && !(cause instanceof Timeout);
+        const isCancelled = attempts.signal.aborted && !(cause instanceof Timeout);
         // Concurrent calls that fail at one node must not skip the next.
         if (
           (problem.mayRetry || problem instanceof ForeignResponse) &&
@@ -340,9 +395,10 @@ export class Connection {
         ) {
           this.#current = (node + 1) % this.#addresses.length;
         }
-        if (problem.reason === "UNAUTHENTICATED" && login && this.#credentials !== undefined) {
-          if (this.#token === login) this.#token = undefined;
-          problem.mayRetry = attempts.logins++ < LOGINS_MAX;
+        if (problem.reason === "UNAUTHENTICATED") {
+          if (login && this.#token === login) this.#token = undefined;
+          user.isRefused ||= this.tokens.hasFunction && token === user.token;
+          problem.mayRetry = login !== undefined || user.isRefused || token !== user.token;
         }
         return problem;
       },
@@ -388,9 +444,10 @@ export class Connection {
   /**
    * Makes one attempt that several calls wait for, so that none of them can cancel it.
    * @param {Request} request
+   * @param {User} [user]
    */
-  async sendShared(request) {
-    return jsonOf((await this.send(new Attempts(this.closed), request)).bytes);
+  async sendShared(request, user = this.tokens.user) {
+    return jsonOf((await this.send(new Attempts(this.closed, user), request)).bytes);
   }
 
   /** @returns {Promise<string | undefined>} */
@@ -413,20 +470,26 @@ export function jsonOf(bytes) {
 }
 
 /**
+ * Converts a problem to the error that users see.
+ * @param {Problem} problem
+ * @param {boolean} isInDoubt
+ */
+export function publicError({ reason, message, status, details, cause }, isInDoubt) {
+  const options = /** @type {const} */ ({ applied: isInDoubt ? "unknown" : "no", status, details, cause });
+  if (reason === "DUPLICATE") return new DuplicateError(message, options);
+  if (reason === "INDEX_NOT_READY") return new IndexNotReadyError(message, options);
+  return new StatehouseError(reason, isInDoubt ? message + DOUBT : message, options);
+}
+
+/**
  * Returns the error of a call. Its `applied` is about all attempts.
  * @param {unknown} error
  * @param {Attempts} attempts
  */
 export function finalError(error, { isInDoubt, last, signal }) {
   const applied = isInDoubt ? "unknown" : "no";
-  const doubt = isInDoubt ? "; the command may have been applied" : "";
-  if (error instanceof Problem) {
-    const { reason, message, status, details, cause } = error;
-    const options = /** @type {const} */ ({ applied, status, details, cause });
-    if (reason === "DUPLICATE") return new DuplicateError(message, options);
-    if (reason === "INDEX_NOT_READY") return new IndexNotReadyError(message, options);
-    return new StatehouseError(reason, message + doubt, options);
-  }
+  const doubt = isInDoubt ? DOUBT : "";
+  if (error instanceof Problem) return publicError(error, isInDoubt);
   if (!signal.aborted || error !== signal.reason) return error;
   if (!(error instanceof Timeout)) {
     const why = error instanceof Error ? error.message : show(error);

@@ -6,6 +6,7 @@ import { StatehouseError } from "./errors.js";
 import { checkOptions } from "./options.js";
 
 /** @import { Connection, Request } from "./connection.js" */
+/** @import { User } from "./tokens.js" */
 
 /** Renewals within one time to live. */
 const RENEWALS = 3;
@@ -17,13 +18,15 @@ export class Lease {
   #connection;
   #path;
   #scope;
+  #user;
 
   /**
    * @param {Connection} connection
    * @param {string} path The machine's path.
-   * @param {{id: bigint, ttlMs: number, sentAt: number}} grant
+   * @param {{id: bigint, ttlMs: number, sentAt: number, user: User}} grant
    */
-  constructor(connection, path, { id, ttlMs, sentAt }) {
+  constructor(connection, path, { id, ttlMs, sentAt, user }) {
+    this.#user = user;
     this.#connection = connection;
     this.#path = `${path}/-/leases/${id}`;
     this.#scope = new Scope();
@@ -44,7 +47,7 @@ export class Lease {
   async revoke(options = {}) {
     checkOptions("revoke", options, ["signal", "timeoutMs"]);
     this.#scope.abort(new StatehouseError("CANCELLED", `lease ${this.id} was revoked`));
-    await remove(this.#connection, { method: "DELETE", path: this.#path }, options);
+    await remove(this.#connection, { method: "DELETE", path: this.#path }, options, this.#user);
   }
 
   /**
@@ -67,7 +70,7 @@ export class Lease {
         this.signal,
       );
       const scope = new Scope(this.signal).limit(Math.max(0, renewedAt + ttlMs - performance.now()));
-      const attempts = new Attempts(scope.signal);
+      const attempts = new Attempts(scope.signal, this.#user);
       try {
         renewedAt = await connection.retry(attempts, async () => {
           const sentAt = performance.now();
@@ -95,13 +98,14 @@ export class Lease {
  * @param {Connection} connection
  * @param {Request} request
  * @param {{signal?: AbortSignal | undefined, timeoutMs?: number | undefined}} options
+ * @param {User} owner
  */
-export async function remove(connection, request, options) {
+export async function remove(connection, request, options, owner) {
   try {
     await connection.call(
       options,
       (attempts) => connection.retry(attempts, () => connection.send(attempts, request, true)),
-      true,
+      owner,
     );
   } catch (error) {
     if (!(error instanceof StatehouseError && error.reason === "NOT_FOUND")) throw error;

@@ -1,13 +1,32 @@
 // Makes commands exactly-once: numbers them in a session, so that the machine recognizes a repeated one.
 
 import { until } from "./abort.js";
-import { DIGITS, Problem } from "./connection.js";
+import { DIGITS, Problem, isBrowser } from "./connection.js";
 
 /** @import { Signal } from "./abort.js" */
 /** @import { Attempts, Connection, Request } from "./connection.js" */
+/** @import { User } from "./tokens.js" */
 
 /** A session is renewed when it is used after this part of its time to live. */
 const RENEWAL_PART = 1 / 3;
+
+/**
+ * Sends a command with an idempotency key until it has its outcome.
+ * @param {Connection} connection
+ * @param {Attempts} attempts
+ * @param {Request} request
+ * @param {string} [key]
+ */
+export function sendWithKey(connection, attempts, request, key = randomKey()) {
+  const keyed = { ...request, headers: { "Idempotency-Key": key } };
+  return connection.retry(attempts, () => connection.send(attempts, keyed, true));
+}
+
+/** Pages without TLS have no `crypto.randomUUID`. */
+function randomKey() {
+  const words = crypto.getRandomValues(new Uint32Array(4));
+  return Array.from(words, (word) => word.toString(16).padStart(8, "0")).join("");
+}
 
 /** One session, with the numbers of its commands in flight. */
 class Session {
@@ -79,22 +98,26 @@ class Session {
   }
 }
 
-/** Opens a session at the first command, renews it, and replaces it when it has expired. */
+/** Opens one user's session at the first command, renews it, and replaces it when it has expired. */
 export class Sessions {
   #connection;
   #path;
   #ttlMs;
   /** @type {Session | undefined} */
   #current;
-  /** @type {Promise<Session> | undefined} */
+  /** @type {Promise<Session | undefined> | undefined} */
   #opening;
+  /** A tab ends without closing its session, and anonymous callers get none. */
+  #usesKeys = isBrowser();
 
   /**
    * @param {Connection} connection
    * @param {string} path The machine's path.
    * @param {number} ttlMs
+   * @param {User} user
    */
-  constructor(connection, path, ttlMs) {
+  constructor(connection, path, ttlMs, user) {
+    this.user = user;
     this.#connection = connection;
     this.#path = path;
     this.#ttlMs = ttlMs;
@@ -109,6 +132,7 @@ export class Sessions {
     const connection = this.#connection;
     for (;;) {
       const session = await connection.retry(attempts, () => until(this.#open(), attempts.signal));
+      if (!session) return await sendWithKey(connection, attempts, request);
       const number = await session.acquire(attempts.signal);
       try {
         return await connection.retry(attempts, async () => {
@@ -140,18 +164,28 @@ export class Sessions {
   }
 
   async #open() {
+    if (this.#usesKeys) return undefined;
     if (this.#current && !this.#current.hasEnded) return this.#current;
     const sentAt = Date.now();
     const body = `{"ttl-ms":"${this.#ttlMs}"}`;
     // After a lost answer there may be a second session, which expires by itself.
     this.#opening ??= this.#connection
-      .sendShared({
-        method: "POST",
-        path: `${this.#path}/-/sessions`,
-        body,
-        fields: { id: DIGITS, window: DIGITS },
-      })
+      .sendShared(
+        {
+          method: "POST",
+          path: `${this.#path}/-/sessions`,
+          body,
+          fields: { id: DIGITS, window: DIGITS },
+        },
+        this.user,
+      )
       .then(({ id, window }) => (this.#current = new Session(id, Number(window), sentAt)))
+      .catch((error) => {
+        if (!(error instanceof Problem && error.reason === "PERMISSION_DENIED")) throw error;
+        // A user may get the right later, and should then have a session.
+        this.#usesKeys = this.user.token === undefined;
+        return undefined;
+      })
       .finally(() => (this.#opening = undefined));
     return await this.#opening;
   }
@@ -172,11 +206,14 @@ export class Sessions {
    */
   async #renew(session, sentAt) {
     try {
-      await this.#connection.sendShared({
-        method: "POST",
-        path: `${this.#path}/-/leases/${session.id}/renew`,
-        fields: { "ttl-ms": DIGITS },
-      });
+      await this.#connection.sendShared(
+        {
+          method: "POST",
+          path: `${this.#path}/-/leases/${session.id}/renew`,
+          fields: { "ttl-ms": DIGITS },
+        },
+        this.user,
+      );
       session.renewedAt = sentAt;
     } catch (error) {
       if (!(error instanceof Problem && error.reason === "NOT_FOUND")) throw error;

@@ -6,6 +6,7 @@ import { Attempts, Problem, checkMs, finalError, problemOf } from "./connection.
 import { CodecError, within } from "./errors.js";
 import { isJsonObject, parse } from "./json.js";
 import { checkOptions } from "./options.js";
+import { openEvents } from "./socket.js";
 
 /** @import { Type } from "./codec.js" */
 /** @import { Connection } from "./connection.js" */
@@ -103,7 +104,7 @@ function decode(data, type) {
  * @returns {AsyncGenerator<Watched<E> | undefined, void, undefined>}
  */
 async function* follow(connection, { path, type, silenceMs, scope }) {
-  let attempts = new Attempts(scope.signal);
+  let attempts = new Attempts(scope.signal, connection.tokens.user);
   let isStarted = false;
   /** The parameter that ties later streams to the machine of the first. Earlier releases name no machine. */
   let pin = "";
@@ -111,20 +112,24 @@ async function* follow(connection, { path, type, silenceMs, scope }) {
   /** @type {Record<string, string>} */
   const headers = {};
   try {
+    attempts.user = await connection.askForToken(attempts);
     for (;;) {
       const exchange = await connection.retry(attempts, () =>
         connection.prepare(attempts, { method: "GET", path: isPinRefused ? path : path + pin, headers }),
       );
+      const interrupt = () => exchange.scope.abort();
+      attempts.user.ended.listeners.add(interrupt);
       try {
-        const response = await exchange.open();
+        const response = await openEvents(exchange, headers["Last-Event-ID"]);
         const machine = response.headers.get("Statehouse-Machine");
         if (machine) pin ||= `${path.includes("?") ? "&" : "?"}_machine=${encodeURIComponent(machine)}`;
         for await (const { id, event, data } of messages(response, exchange.scope, silenceMs)) {
+          attempts.checkUser();
           if (event === "problem") throw problemOf(data ?? "", 200);
           if (id !== undefined) headers["Last-Event-ID"] = id;
           // A stream that ends right after it is ready still counts as a failure, for the pauses.
           if (event === "ready") attempts.logins = 0;
-          else attempts = new Attempts(scope.signal);
+          else attempts = new Attempts(scope.signal, attempts.user);
           if (event === undefined && data !== undefined) yield decode(data, type);
           if (event === "ready" && !isStarted) {
             isStarted = true;
@@ -136,6 +141,7 @@ async function* follow(connection, { path, type, silenceMs, scope }) {
         throw new Problem("UNAVAILABLE", "the node ended the stream", true);
       } catch (error) {
         scope.signal.throwIfAborted();
+        attempts.checkUser();
         // During an upgrade of the cluster, the next node may not know the parameter yet.
         isPinRefused =
           !isPinRefused &&
@@ -145,6 +151,7 @@ async function* follow(connection, { path, type, silenceMs, scope }) {
           error.message.includes("_machine");
         if (!isPinRefused) await connection.backOff(attempts, exchange.failed(error));
       } finally {
+        attempts.user.ended.listeners.delete(interrupt);
         exchange.scope.abort();
       }
     }
@@ -161,7 +168,7 @@ async function* follow(connection, { path, type, silenceMs, scope }) {
  * @param {Scope} scope
  * @param {number} silenceMs
  */
-async function* messages(response, scope, silenceMs) {
+export async function* messages(response, scope, silenceMs) {
   if (!response.body || !response.headers.get("Content-Type")?.startsWith("text/event-stream")) {
     throw new Problem(
       "BAD_RESPONSE",

@@ -1,6 +1,8 @@
 //! TypeScript and JavaScript: the typed projects, and the generator of clients.
 //!
-//! Both languages get the same client: JavaScript with its types in JSDoc, which runs without a compiler.
+//! Both languages get the same client: JavaScript, which runs without a compiler, and its declarations.
+
+mod declarations;
 
 use std::collections::HashMap;
 
@@ -44,6 +46,7 @@ macro_rules! project {
             library!("operator.js"),
             library!("options.js"),
             library!("outbox.js"),
+            library!("profile.js"),
             library!("registry.js"),
             library!("repeat.js"),
             library!("replay.js"),
@@ -83,6 +86,7 @@ const CLIENT_LIBRARY: &[File] = &[
     library!("package.json"),
     library!("abort.js"),
     library!("batch.js"),
+    library!("channel.js"),
     library!("client.js"),
     library!("codec.js"),
     library!("connection.js"),
@@ -92,11 +96,33 @@ const CLIENT_LIBRARY: &[File] = &[
     library!("everyday.js"),
     library!("json.js"),
     library!("lease.js"),
+    library!("live.js"),
     library!("node.js"),
     library!("options.js"),
+    library!("react.js"),
     library!("session.js"),
     library!("signature.js"),
+    library!("socket.js"),
+    library!("stream.js"),
+    library!("tokens.js"),
     library!("watch.js"),
+    library!("types/abort.d.ts"),
+    library!("types/batch.d.ts"),
+    library!("types/channel.d.ts"),
+    library!("types/client.d.ts"),
+    library!("types/codec.d.ts"),
+    library!("types/connection.d.ts"),
+    library!("types/decimal.d.ts"),
+    library!("types/errors.d.ts"),
+    library!("types/json.d.ts"),
+    library!("types/lease.d.ts"),
+    library!("types/live.d.ts"),
+    library!("types/node.d.ts"),
+    library!("types/react.d.ts"),
+    library!("types/signature.d.ts"),
+    library!("types/stream.d.ts"),
+    library!("types/tokens.d.ts"),
+    library!("types/watch.d.ts"),
 ];
 
 /// The members of `Client` and of every object. A method `then` would make the client a promise.
@@ -109,10 +135,13 @@ const RESERVED_TYPES: &str = "CodecError Refusal StatehouseError AggregateError 
     Promise Proxy RangeError ReferenceError Reflect RegExp Set String Symbol SyntaxError TypeError \
     Uint8Array WeakMap WeakRef WeakSet";
 
-/// Returns the files of a client for the machine `name`: `NAME.mjs`, and the library.
+/// Returns the files of a client for the machine `name`: `NAME.mjs`, its declarations, and the library.
 pub(super) fn client(interface: &Interface, name: &str) -> Vec<(String, String)> {
     let library = CLIENT_LIBRARY.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned()));
-    library.chain([(format!("{name}.mjs"), Generator::new(interface, name).module())]).collect()
+    let generator = Generator::new(interface, name);
+    let own =
+        [(format!("{name}.mjs"), generator.module()), (format!("{name}.d.mts"), generator.declarations())];
+    library.chain(declarations::entry_points()).chain(own).collect()
 }
 
 /// Writes the module of one machine.
@@ -124,6 +153,8 @@ struct Generator<'a> {
     types: HashMap<&'a str, String>,
     /// The same for the commands and queries.
     methods: HashMap<&'a str, String>,
+    /// The identifiers of `live`, `caughtUp` and `setToken`. Functions had those names first, and keep them.
+    additions: [String; 3],
 }
 
 impl<'a> Generator<'a> {
@@ -137,7 +168,8 @@ impl<'a> Generator<'a> {
         let functions = interface.commands.iter().chain(&interface.queries);
         let names = functions.map(|function| function.name.as_str());
         let methods = names.map(|name| (name, identifiers.take(key(name)))).collect();
-        Generator { interface, machine, class, types, methods }
+        let additions = ["live", "caughtUp", "setToken"].map(|name| identifiers.take(name.to_owned()));
+        Generator { interface, machine, class, types, methods, additions }
     }
 
     fn module(&self) -> String {
@@ -147,8 +179,7 @@ impl<'a> Generator<'a> {
                 "// A client of the machine `{machine}`, written by `statehouse client generate`. Do not \
                  edit.\n// The reference is statehouse/README.md.\n"
             ),
-            "import * as statehouse from \"./statehouse/client.js\";\n".to_owned(),
-            format!("export {{ {} }} from \"./statehouse/client.js\";\n", self.library_exports()),
+            self.imports(),
         ];
         let has_types = |function: &Function| {
             function.is_fallible || function.answer.is_some() || !function.parameters.is_empty()
@@ -163,11 +194,17 @@ impl<'a> Generator<'a> {
         parts.join("\n")
     }
 
-    /// The classes of the library that the module exports, unless a type of the machine has their name.
-    fn library_exports(&self) -> String {
+    /// Imports the library, and exports its classes, unless a type of the machine has their name.
+    fn imports(&self) -> String {
         let names = "CodecError Decimal DuplicateError IndexNotReadyError Refusal StatehouseError".split(' ');
         let free: Vec<&str> = names.filter(|name| self.types.values().all(|taken| taken != name)).collect();
-        free.join(", ")
+        let from = "from \"./statehouse/client.js\";";
+        format!("import * as statehouse {from}\n\nexport {{ {} }} {from}\n", free.join(", "))
+    }
+
+    /// The identifier of the events' type.
+    fn event(&self) -> Option<&str> {
+        self.interface.event.as_ref().map(|event| self.types[event.name.as_str()].as_str())
     }
 
     /// The expression that declares a type.
@@ -238,8 +275,8 @@ impl<'a> Generator<'a> {
     }
 
     fn class(&self) -> String {
-        let Generator { interface, machine, class, types, .. } = self;
-        let event = interface.event.as_ref().map(|event| types[event.name.as_str()].as_str());
+        let Generator { interface, machine, class, additions: [live, caught_up, set_token], .. } = self;
+        let event = self.event();
         let values =
             event.map_or("undefined".to_owned(), |event| format!("statehouse.Infer<typeof {event}>"));
         let argument = event.map(|event| format!(", {event}")).unwrap_or_default();
@@ -249,6 +286,14 @@ impl<'a> Generator<'a> {
         text += &format!(
             "    super({{ ...options, machine: options.machine ?? \"{machine}\" }}{argument});\n  }}\n"
         );
+        let live_queries: String = interface.queries.iter().map(|query| self.live_query(query)).collect();
+        text += &format!(
+            "\n  {live} = {{\n{live_queries}  }};\n\n  \
+             /** @param {{statehouse.CallOptions}} [options] */\n  \
+             {caught_up}(options) {{\n    return this.$caughtUp(options);\n  }}\n\n  \
+             /** @param {{statehouse.Token}} token */\n  \
+             {set_token}(token) {{\n    this.$setToken(token);\n  }}\n"
+        );
         let kinds = [("commands", "Command", &interface.commands), ("queries", "Query", &interface.queries)];
         for (signatures, kind, functions) in kinds {
             text.extend(functions.iter().map(|function| self.method(function, signatures, kind)));
@@ -257,26 +302,45 @@ impl<'a> Generator<'a> {
     }
 
     fn method(&self, function: &Function, signatures: &str, kind: &str) -> String {
+        let Forwarder { name, mut tags, parameters, arguments } = self.forwarder(function, signatures, kind);
+        tags.extend(self.throws(function));
+        let docs = comment("  ", &function.docs, &tags);
+        format!("\n{docs}  {name}({parameters}) {{\n    return this.send{kind}({arguments});\n  }}\n")
+    }
+
+    fn live_query(&self, query: &Function) -> String {
+        let Forwarder { name, tags, parameters, arguments } = self.forwarder(query, "queries", "Live");
+        format!("{}    {name}: ({parameters}) => this.$live({arguments}),\n", comment("    ", "", &tags))
+    }
+
+    /// The tag that names a function's error.
+    fn throws(&self, function: &Function) -> Option<String> {
+        let tag = || format!("@throws A `Refusal` of `{}`.", self.or_none(function.error.as_ref()));
+        function.is_fallible.then(tag)
+    }
+
+    fn forwarder(&self, function: &Function, signatures: &str, kind: &str) -> Forwarder {
         let key = &self.methods[function.name.as_str()];
         let access = if key.contains('-') { format!("[\"{key}\"]") } else { format!(".{key}") };
         let mut tags = vec![format!("@param {{statehouse.{kind}Options}} [options]")];
-        let (mut parameters, mut args) = ("options", "{}");
+        let (mut parameters, mut args) = ("options, extra", "{}");
         if !function.parameters.is_empty() {
             tags.insert(0, format!("@param {{statehouse.Args<typeof {signatures}{access}>}} args"));
-            (parameters, args) = ("args, options", "args");
+            (parameters, args) = ("args, options, extra", "args");
         }
         // The library must see an argument too many, which may hold the options.
         tags.push("@param {never} [extra]".to_owned());
-        if function.is_fallible {
-            tags.push(format!("@throws A `Refusal` of `{}`.", self.or_none(function.error.as_ref())));
-        }
-        format!(
-            "\n{}  {}({parameters}, extra) {{\n    return this.send{kind}({signatures}{access}, {args}, \
-             options, extra);\n  }}\n",
-            comment("  ", &function.docs, &tags),
-            property(key),
-        )
+        let arguments = format!("{signatures}{access}, {args}, options, extra");
+        Forwarder { name: property(key), tags, parameters, arguments }
     }
+}
+
+/// The parts of a generated function, which passes its arguments on to the library.
+struct Forwarder {
+    name: String,
+    tags: Vec<String>,
+    parameters: &'static str,
+    arguments: String,
 }
 
 /// The name of a member in JavaScript: `camelCase` if the library converts that back to this name, or else
@@ -333,6 +397,23 @@ mod tests {
                     assert!(files.iter().any(|(path, _)| *path == wanted), "{path} needs {wanted}");
                 }
             }
+        }
+    }
+
+    #[test]
+    fn a_client_has_all_declarations_of_the_library() {
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/embedded/sdk-typescript/types");
+        for entry in std::fs::read_dir(folder).unwrap() {
+            let wanted = format!("statehouse/types/{}", entry.unwrap().file_name().display());
+            assert!(CLIENT_LIBRARY.iter().any(|(path, _)| *path == wanted), "{wanted} is missing");
+        }
+    }
+
+    #[test]
+    fn a_function_named_like_a_later_member_of_clients_keeps_its_name() {
+        let text = module("package a:b; interface commands { live: func(); set-token: func(); }", "m");
+        for part in ["  live(options,", "  live_ = {", "  setToken(options,", "  setToken_(token)"] {
+            assert!(text.contains(part), "{part} is not in {text}");
         }
     }
 

@@ -1,0 +1,284 @@
+// Live queries: equal ones share a subscription, and all subscriptions of a client share a stream.
+
+import { Scope } from "./abort.js";
+import { StatehouseError } from "./errors.js";
+import { toUtf8 } from "./json.js";
+import { Stream } from "./stream.js";
+
+/** @import { WireAnswer } from "./channel.js" */
+/** @import { Connection } from "./connection.js" */
+
+/**
+ * A live query's value, or the error that a single call would throw.
+ * @template R
+ * @typedef {{value: R, error: undefined} | {value: undefined, error: StatehouseError}} LiveAnswer
+ */
+
+/**
+ * `isLoading` holds until the user's first answer, and `isStale` while the client has lost its stream.
+ * @template R
+ * @typedef {Readonly<{isStale: boolean} & (
+ *   (LiveAnswer<R> & {isLoading: false}) | {value: undefined, error: undefined, isLoading: true})>} LiveState
+ */
+
+/**
+ * @typedef {object} LiveOptions
+ * @property {number | undefined} [refreshMs] Also runs the query at this interval, from 100 ms to a day.
+ * @property {AbortSignal | undefined} [signal] Ends loops and listeners.
+ */
+
+/** These errors follow from the machine's state, so they do not end a loop. */
+const REFUSALS = ["REFUSED", "INDEX_NOT_READY"];
+
+/** @type {LiveState<never>} */
+export const LOADING = Object.freeze({ value: undefined, error: undefined, isLoading: true, isStale: false });
+
+/** One call of a stream, with its latest answer. */
+export class Subscription {
+  /** @type {LiveState<any>} */
+  state = LOADING;
+  /** @type {Set<() => void>} */
+  listeners = new Set();
+  /** @type {Stream | undefined} */
+  stream;
+  /** @type {string | undefined} */
+  #hash;
+  #key;
+  #decode;
+
+  /**
+   * @param {string} id
+   * @param {string} key
+   * @param {(answer: WireAnswer) => unknown} decode
+   */
+  constructor(id, key, decode) {
+    this.id = id;
+    this.bytes = toUtf8(key).length;
+    this.#key = key;
+    this.#decode = decode;
+  }
+
+  /** The call's JSON in a request. */
+  call() {
+    return `{${this.#key},${JSON.stringify({ id: this.id, hash: this.#hash }).slice(1)}`;
+  }
+
+  /** @param {WireAnswer | undefined} answer A message leaves out an answer that has not changed. */
+  accept(answer) {
+    if (!answer || answer.hash === this.#hash) return this.setStale(false);
+    try {
+      this.state = { value: this.#decode(answer), error: undefined, isLoading: false, isStale: false };
+    } catch (error) {
+      if (!(error instanceof StatehouseError)) throw error;
+      this.state = { value: undefined, error, isLoading: false, isStale: false };
+    }
+    this.#hash = answer.hash;
+  }
+
+  /** @param {StatehouseError} error */
+  fail(error) {
+    this.#hash = undefined;
+    if (this.state.error?.message === error.message) return;
+    this.state = { value: undefined, error, isLoading: false, isStale: false };
+  }
+
+  /** @param {boolean} isStale */
+  setStale(isStale) {
+    if (this.#hash !== undefined && this.state.isStale !== isStale) this.state = { ...this.state, isStale };
+  }
+
+  forget() {
+    [this.state, this.#hash, this.stream] = [LOADING, undefined, undefined];
+  }
+
+  notify() {
+    for (const listener of [...this.listeners]) listener();
+  }
+}
+
+/** The subscriptions of a client. */
+export class Subscriptions {
+  /** @type {Map<string, Subscription>} */
+  #byKey = new Map();
+  /** @type {Set<Stream>} */
+  #streams = new Set();
+  #connection;
+  #path;
+  #lastIndex;
+  #lastId = 0;
+  #isScheduled = false;
+
+  /**
+   * @param {Connection} connection
+   * @param {string} path The machine's path.
+   * @param {() => bigint} lastIndex Returns the index of the client's last command, or a later one.
+   */
+  constructor(connection, path, lastIndex) {
+    this.#lastIndex = lastIndex;
+    this.#connection = connection;
+    this.#path = path;
+    this.closed = connection.closed;
+    connection.tokens.listeners.add((isOtherUser) => {
+      for (const stream of this.#streams) stream.reconnect();
+      if (!isOtherUser) return;
+      this.#streams.clear();
+      for (const subscription of this.#byKey.values()) subscription.forget();
+      for (const subscription of this.#byKey.values()) subscription.notify();
+      this.#schedule();
+    });
+  }
+
+  /** @param {string} key */
+  stateOf(key) {
+    return this.#byKey.get(key)?.state ?? LOADING;
+  }
+
+  /**
+   * Returns a function that removes the listener again.
+   * @param {string} key
+   * @param {(answer: WireAnswer) => unknown} decode
+   * @param {() => void} listener
+   */
+  add(key, decode, listener) {
+    if (this.closed.aborted) throw new StatehouseError("CANCELLED", this.closed.reason.message);
+    const subscription = this.#byKey.get(key) ?? new Subscription(String(++this.#lastId), key, decode);
+    this.#byKey.set(key, subscription);
+    subscription.listeners.add(listener);
+    this.#schedule();
+    return () => {
+      subscription.listeners.delete(listener);
+      this.#schedule();
+    };
+  }
+
+  /**
+   * Waits until all answers include the commands that have returned.
+   * @param {import("./abort.js").Signal} signal
+   */
+  async catchUp(signal) {
+    const index = this.#lastIndex();
+    this.#distribute();
+    await Promise.all(Array.from(this.#streams, (stream) => stream.reach(index, signal)));
+  }
+
+  /** The changes of one render make one request, and a listener that leaves and returns makes none. */
+  #schedule() {
+    if (!this.#isScheduled) queueMicrotask(() => this.#distribute());
+    this.#isScheduled = true;
+  }
+
+  #distribute() {
+    this.#isScheduled = false;
+    /** @type {Set<Stream>} */
+    const changed = new Set();
+    for (const [key, { id, listeners, stream }] of this.#byKey) {
+      if (listeners.size > 0) continue;
+      this.#byKey.delete(key);
+      if (stream?.subscriptions.delete(id)) changed.add(stream);
+    }
+    for (const subscription of this.#byKey.values()) {
+      if (subscription.stream) continue;
+      const free = [...this.#streams].find((stream) => stream.hasRoomFor(subscription));
+      const stream = free ?? new Stream(this.#connection, this.#path, () => this.#schedule());
+      subscription.stream = stream;
+      stream.subscriptions.set(subscription.id, subscription);
+      this.#streams.add(stream);
+      changed.add(stream);
+    }
+    for (const stream of changed) {
+      if (stream.subscriptions.size > 0) stream.update();
+      else if (this.#streams.delete(stream)) stream.close();
+    }
+  }
+}
+
+/**
+ * A query with its arguments. It costs nothing until a loop, a listener or a React component follows it.
+ * @template R
+ */
+export class LiveQuery {
+  #decode;
+
+  /**
+   * @param {Subscriptions} source
+   * @param {string} key
+   * @param {(answer: WireAnswer) => R} decode
+   * @param {AbortSignal | undefined} signal
+   */
+  constructor(source, key, decode, signal) {
+    /** Two live queries are equal if their `source`, `key` and `signal` are. */
+    this.source = source;
+    this.key = key;
+    this.#decode = decode;
+    this.signal = signal;
+  }
+
+  /**
+   * The latest state, while anything follows this query.
+   * @returns {LiveState<R>}
+   */
+  get state() {
+    return this.source.stateOf(this.key);
+  }
+
+  /**
+   * Calls a listener with the present state and with each later one, until the returned function is called.
+   * @param {(state: LiveState<R>) => void} listener
+   * @returns {() => void}
+   */
+  subscribe(listener) {
+    /** @type {LiveState<R> | undefined} */
+    let seen;
+    const notify = () => {
+      if (scope.aborted || seen === this.state) return;
+      seen = this.state;
+      try {
+        listener(seen);
+      } catch (error) {
+        // As with an event listener, the error is reported as uncaught, and other listeners go on.
+        queueMicrotask(() => {
+          throw error;
+        });
+      }
+    };
+    const remove = this.source.add(this.key, this.#decode, notify);
+    const scope = new Scope(this.signal, this.source.closed);
+    const end = () => {
+      scope.abort();
+      remove();
+    };
+    scope.listeners.add(end);
+    if (scope.aborted) end();
+    notify();
+    return end;
+  }
+
+  /**
+   * Yields the latest answer whenever it has changed. A refusal is an answer, and any other error is thrown.
+   * @returns {AsyncGenerator<LiveAnswer<R>, void, undefined>}
+   */
+  async *[Symbol.asyncIterator]() {
+    let wake = () => {};
+    const unsubscribe = this.subscribe(() => wake());
+    const scope = new Scope(this.signal, this.source.closed);
+    scope.listeners.add(() => wake());
+    /** @type {LiveState<R>} */
+    let last = LOADING;
+    try {
+      // The answer that an equal query has may be older than the client's last command.
+      if (!this.state.isLoading) await this.source.catchUp(scope).catch(() => undefined);
+      while (!scope.aborted) {
+        const { state } = this;
+        const isSame = !last.isLoading && Object.is(last.value, state.value) && last.error === state.error;
+        last = state;
+        if (state.isLoading || isSame) await new Promise((resolve) => (wake = () => resolve(undefined)));
+        else if (!state.error) yield { value: state.value, error: undefined };
+        else if (REFUSALS.includes(state.error.reason)) yield { value: undefined, error: state.error };
+        else throw state.error;
+      }
+    } finally {
+      scope.release();
+      unsubscribe();
+    }
+  }
+}

@@ -1,0 +1,20 @@
+/* eslint-disable */
+// @ts-nocheck
+// Written from the JSDoc by `UPDATE=1 tests/typed/typescript/run declarations`.
+/** Connects. `receive` gets only messages of the latest request. A failure aborts the attempt's scope. */
+export function openChannel(exchange: Exchange, receive: (message: Message) => void): Promise<Channel>;
+export type WireAnswer = {
+    id: string;
+    hash: string;
+    status: number;
+    body?: Json;
+};
+export type Message = {
+    position: string;
+    index: string;
+    answers: WireAnswer[];
+};
+/** Sends a request, given as the members of its JSON object. */
+export type Channel = (members: string) => void;
+import type { Exchange } from "./connection.js";
+import type { Json } from "./json.js";
