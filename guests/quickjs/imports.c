@@ -149,6 +149,21 @@ static JSValue user(JSValue *) {
     return statehouse_machine_identity_user(&name) ? take_text(name) : JS_UNDEFINED;
 }
 
+static JSValue roles(JSValue *) {
+    stored_list_string_t names;
+    statehouse_machine_profile_roles(&names);
+    JSValue array = JS_NewArray(js);
+    for (size_t at = 0; at < names.len; at++) append(array, at, take_text(names.ptr[at]));
+    if (names.len > 0) free(names.ptr);
+    return array;
+}
+
+static JSValue claims(JSValue *) {
+    stored_string_t json;
+    statehouse_machine_profile_claims(&json);
+    return take_text(json);
+}
+
 static JSValue schedule(JSValue *arguments) {
     uint64_t id;
     uint8_t failure;
@@ -228,6 +243,8 @@ static const NativeFunction FUNCTIONS[] = {
     {INTERFACE("leases"), "remaining", remaining, {U64}},
     {INTERFACE("log"), "write", write_line, {LEVEL, LINE}},
     {INTERFACE("identity"), "user", user, {}},
+    {INTERFACE("profile"), "roles", roles, {}},
+    {INTERFACE("profile"), "claims", claims, {}},
     {INTERFACE("messages"), "schedule", schedule, {BYTES, U64, U64}},
     {INTERFACE("messages"), "cancel", cancel, {U64}},
     {INTERFACE("messages"), "send", send, {TEXT, BYTES, OPTIONAL_BYTES}},

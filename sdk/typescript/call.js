@@ -10,6 +10,7 @@
  * @property {HostLeases} leases
  * @property {{user(): string | undefined}} identity
  * @property {HostMessages} [messages] Absent in a component that does not use it.
+ * @property {{roles(): string[], claims(): string}} [profile] Likewise.
  * @property {<T>(run: () => T) => T} [later] Only in the test host: runs a function with a later clock.
  */
 

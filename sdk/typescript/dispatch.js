@@ -10,6 +10,7 @@ import * as messages from "./messages.js";
 import * as migration from "./migration.js";
 import { accelerate, binaryOf, callsPlan, planOf, textOf } from "./native.js";
 import * as operator from "./operator.js";
+import { profileFor } from "./profile.js";
 import { Registry } from "./registry.js";
 import { Signature } from "./signature.js";
 import { declaredTables } from "./table.js";
@@ -160,9 +161,22 @@ export class Context {
     this.leases = leases;
   }
 
-  /** The caller, if the cluster has users. */
+  /** The caller, unless it is anonymous or the cluster has no users. */
   get user() {
     return reading("user").host.identity.user() ?? undefined;
+  }
+
+  /** The names of the caller's roles, sorted. */
+  get roles() {
+    return profileFor("roles").roles();
+  }
+
+  /**
+   * The claims of an end user's token that the operator has listed. Other callers have none.
+   * @returns {Record<string, unknown>}
+   */
+  get claims() {
+    return JSON.parse(profileFor("claims").claims());
   }
 
   /** The name of the machine that sent this command, if it is a message. */

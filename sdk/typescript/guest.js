@@ -34,7 +34,7 @@ export { OutboxError } from "./messages.js";
 /** @typedef {import("./messages.js").Outcome} Outcome */
 
 /**
- * @typedef {Pick<Context, "time" | "index" | "revision" | "user">
+ * @typedef {Pick<Context, "time" | "index" | "revision" | "user" | "roles" | "claims">
  *   & {leases: Pick<Context["leases"], "remaining">}} QueryContext
  */
 

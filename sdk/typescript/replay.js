@@ -13,7 +13,7 @@ import { JsonNumber, fromBase64, parse, show, toBinary, toUtf8 } from "./json.js
  * @typedef {object} Played
  * @property {string} label
  * @property {{index: bigint, time: bigint, revision: bigint}} position
- * @property {string | undefined} user
+ * @property {import("./profile.js").Caller} caller
  * @property {Origin} origin
  * @property {Input} input
  * @property {Ending | undefined} ending Absent if the host ended the input.
@@ -97,7 +97,7 @@ function playedOf(line) {
   return {
     label: `the input ${line.index}.${line.offset ?? 0} (${input.tag} ${detail.slice(0, SHOWN_CHARS_MAX)})`,
     position: { index: BigInt(line.index), time: BigInt(line.time), revision: BigInt(line.revision) },
-    user: line.user ?? undefined,
+    caller: { user: line.user ?? undefined, roles: line.roles, claims: line.claims },
     origin: originOf(line.origin ?? {}),
     input,
     ending: host === undefined ? endingOf(line.outcome) : undefined,

@@ -21,6 +21,7 @@ import { LEGACY_KEY, PROGRESS_KEY, STEP_COMMAND, status } from "./migration.js";
 import { arrayOf, binaryOf } from "./native.js";
 import { checkOptions, surplus } from "./options.js";
 import { Outbox } from "./outbox.js";
+import { callerOf } from "./profile.js";
 import { GlobalStateError, Run, withClock } from "./repeat.js";
 import { Coverage, ReplayError, isSameEnding, readRecording, showEnding } from "./replay.js";
 
@@ -77,6 +78,8 @@ const FIRINGS_MAX = 100_000;
 const OPTIONS = [
   "init",
   "user",
+  "roles",
+  "claims",
   "time",
   "leasesMax",
   "name",
@@ -200,10 +203,10 @@ class Call {
 
   /**
    * @param {State} state
-   * @param {string | undefined} user
+   * @param {import("./profile.js").Caller} caller
    * @param {Origin} [origin]
    */
-  constructor(state, user, origin = {}) {
+  constructor(state, { user, roles = [], claims = "{}" }, origin = {}) {
     const { lastLease } = state;
     this.#state = state;
     this.#undo.push(() => Object.assign(state, { lastLease }));
@@ -212,6 +215,7 @@ class Call {
       store: this.#store(),
       leases: this.#leases(),
       identity: { user: () => user },
+      profile: { roles: () => [...roles], claims: () => claims },
       later: (run) => withClock(Number(state.time) + LATER_MS, run),
       messages: state.outbox.imports({
         origin,
@@ -502,6 +506,10 @@ export class TestHost {
    * @type {string | undefined}
    */
   user;
+  /** The roles of their caller. */
+  roles;
+  /** The claims of their caller. */
+  claims;
   /** The machine's name, which the receivers of its messages see. */
   name;
   /** @type {Machine} */
@@ -513,6 +521,7 @@ export class TestHost {
    * Creates the machine.
    * @param {M} module The machine's exports: `import * as module from "./machine.js"`.
    * @param {{init?: HookArgs<M, "init">, user?: string, time?: number, leasesMax?: number,
+   *   roles?: readonly string[], claims?: Record<string, unknown>,
    *   name?: string, outboxBytes?: number, deliveryAttempts?: number, checkGlobals?: boolean}} [options]
    *   Unless `checkGlobals` is false, each call runs twice, and throws a `GlobalStateError` if the runs differ.
    */
@@ -526,6 +535,8 @@ export class TestHost {
     outbox.bytesMax = options.outboxBytes ?? outbox.bytesMax;
     outbox.attemptsMax = options.deliveryAttempts ?? outbox.attemptsMax;
     this.user = options.user;
+    this.roles = options.roles ?? [];
+    this.claims = options.claims ?? {};
     this.name = options.name ?? "machine";
     if (UNCREATED in options) return;
     const { signature, bytes } = hookArguments(this.#machine, "init", options.init);
@@ -653,7 +664,7 @@ export class TestHost {
    * @param {() => T} read
    */
   read(read) {
-    const { host } = new Call(this.#state, this.user);
+    const { host } = new Call(this.#state, callerOf(this));
     const outer = enter({
       host,
       machine: this.#machine,
@@ -759,7 +770,7 @@ export class TestHost {
 
   /** The progress of each table that has an index or a count. */
   get indexes() {
-    return indexes.loadProgress(new Call(this.#state, undefined).host.store)?.tables ?? [];
+    return indexes.loadProgress(new Call(this.#state, {}).host.store)?.tables ?? [];
   }
 
   /**
@@ -786,7 +797,7 @@ export class TestHost {
    * Applies an input of a replay file, and returns its answer or refusal.
    * @param {Played} played
    */
-  #play({ label, position, user, origin, input }) {
+  #play({ label, position, caller, origin, input }) {
     const state = this.#state;
     Object.assign(state, {
       time: position.time,
@@ -796,7 +807,7 @@ export class TestHost {
     if (input.tag === "lease-ended") state.forget(input.val.lease);
     state.outbox.noteReplayed(origin);
     try {
-      return { text: this.#applyIn(() => new Call(state, user, origin), input, undefined, this.#machine) };
+      return { text: this.#applyIn(() => new Call(state, caller, origin), input, undefined, this.#machine) };
     } catch (error) {
       if (!(error instanceof StatehouseError)) throw error;
       const code = Number(error.details["code"] ?? 0);
@@ -850,13 +861,14 @@ export class TestHost {
   };
 
   /**
-   * Returns the user of an input. If the test has set a user, the cluster counts as one with users.
+   * Returns the caller of an input. If the test has set a user, the cluster counts as one with users.
    * @param {Input} input
    * @param {Origin} origin
    */
-  #userOf(input, { timer, sender, outcome }) {
-    if (input.tag === "lease-ended" || timer !== undefined || outcome) return undefined;
-    return sender === undefined || this.user === undefined ? this.user : `machine:${sender}`;
+  #callerOf(input, { timer, sender, outcome }) {
+    if (input.tag === "lease-ended" || timer !== undefined || outcome) return {};
+    if (sender === undefined) return callerOf(this);
+    return this.user === undefined ? {} : { user: `machine:${sender}` };
   }
 
   /** @param {bigint} id */
@@ -894,7 +906,7 @@ export class TestHost {
       throw new StatehouseError("TOO_LARGE", message);
     }
     if (!isQuery) return this.#apply({ tag: "command", val: bytes }, signature);
-    const begin = () => new Call(this.#state, this.user);
+    const begin = () => new Call(this.#state, callerOf(this));
     return this.#run(begin, signature, (host) => this.#machine.query(host, this.#state, bytes)).answer;
   }
 
@@ -905,7 +917,7 @@ export class TestHost {
    */
   #apply(input, signature, origin = {}, machine = this.#machine) {
     return this.#applyIn(
-      () => new Call(this.#state, this.#userOf(input, origin), origin),
+      () => new Call(this.#state, this.#callerOf(input, origin), origin),
       input,
       signature,
       machine,

@@ -66,7 +66,7 @@ def script_lines(step: str, expected: str) -> list[str]:
 
 def result_of(step: str, output: str) -> str | None:
     """Returns None if the script has checked all there is, which is whether the step fails."""
-    if step.startswith(("advance", "renew", "revoke")):
+    if step.startswith(("advance", "renew", "revoke", "user")):
         return None
     found = json.loads(output)
     if step == "outbox":
@@ -81,7 +81,7 @@ def play_in_memory(language: str, component: Path) -> str:
     script, steps = ["snapshot", "hash"], []
     for case in CASES.with_name("host.txt").read_text().split("\ncase ")[1:]:
         title, *lines = case.splitlines()
-        script.append("restore")
+        script += ["restore", "user"]
         for step, expected in (line.split(" => ") for line in lines if " => " in line):
             script += script_lines(step, expected)
             steps.append((title, step, expected))

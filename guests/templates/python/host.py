@@ -248,6 +248,7 @@ imports = module(
     types=types_,
     events=types.SimpleNamespace(Kind=Kind, emit=lambda *event: events.append(event)),
     identity=types.SimpleNamespace(user=lambda: None),
+    profile=types.SimpleNamespace(roles=list, claims=lambda: "{}"),
     leases=types.SimpleNamespace(grant=grant, attach=lambda lease, key: attached[lease].append(key)),
     messages=types.SimpleNamespace(
         Failure=Failure,

@@ -10,6 +10,13 @@ declare module "statehouse:machine/identity@0.1.0" {
   export function user(): string | undefined;
 }
 
+declare module "statehouse:machine/profile@0.1.0" {
+  /** The names of the caller's roles, sorted. */
+  export function roles(): string[];
+  /** The listed claims of an end user's token, as a JSON object. */
+  export function claims(): string;
+}
+
 declare module "statehouse:machine/leases@0.1.0" {
   /** Why a call throws. */
   export type Failure = "unknown-lease" | "too-many";

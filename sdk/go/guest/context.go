@@ -44,8 +44,8 @@ func (v *View) Index() uint64 { return v.input.Index }
 // Revision returns the revision that a command's events will have. In a query it is that of the latest events.
 func (v *View) Revision() uint64 { return v.input.Revision }
 
-// User returns the sender of the input. There is none in a cluster without users, when a lease ends, and in timers and
-// replies.
+// User returns the sender of the input. There is none in a cluster without users, for an anonymous caller, when a lease
+// ends, and in timers and replies.
 func (v *View) User() (name string, ok bool) { return v.host.User() }
 
 // Log writes a line of at most 4 KiB to the node's log. An input can write 64 lines.

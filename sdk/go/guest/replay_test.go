@@ -31,6 +31,8 @@ func declareReplayed(t *testing.T) string {
 	}, "")
 	guest.Command("context()", func(ctx *guest.Context) string {
 		user, _ := ctx.User()
+		age, _ := guest.Claim[uint8](ctx, "age")
+		user += fmt.Sprintf("/%s/%d", ctx.Roles()[0], age)
 		timer, _ := ctx.Timer()
 		left, _ := ctx.Remaining(3)
 		return fmt.Sprintf("%d %d %s %d %d", ctx.Index(), ctx.Time().UnixMilli(), user, timer, left.Milliseconds())

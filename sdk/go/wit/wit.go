@@ -239,6 +239,22 @@ func (p *Parameters) Unmarshal(json []byte) ([]reflect.Value, error) {
 	return values, problem.orNil()
 }
 
+// FieldOf returns the JSON of one field of an object, or nil if the object lacks it.
+func FieldOf(json []byte, name string) (found []byte, err error) {
+	r := reader{json: json}
+	if r.peek() != '{' {
+		return nil, r.invalid("an object")
+	}
+	failed := r.members(func(key []byte) *problem {
+		value, failed := r.value()
+		if string(key) == name {
+			found = value
+		}
+		return failed
+	})
+	return found, failed.orNil()
+}
+
 // SplitCall takes the bytes of a command or query, {"NAME":{ARGUMENTS}}, apart. It does not check the arguments.
 func SplitCall(json []byte) (name string, arguments []byte, ok bool) {
 	call := shared(json)

@@ -239,6 +239,12 @@ class _Transaction:
     def user(self) -> str | None:
         return self._host.user()
 
+    def roles(self) -> list[str]:
+        return self._host.roles()
+
+    def claims(self) -> str:
+        return self._host.claims()
+
     def messages(self) -> Messages:
         return self
 

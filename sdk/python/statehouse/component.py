@@ -6,7 +6,7 @@ import inspect
 import sys
 from collections.abc import Callable
 from types import MethodType, ModuleType
-from typing import Any
+from typing import Any, NoReturn
 
 from . import calls, context, schema, sources, table
 from .context import NoMessagesError, TooManyLeasesError, UnknownLeaseError
@@ -27,6 +27,15 @@ _NO_MESSAGES = (
     "the component was built without timers, messages and webhooks: add the comment "
     f"`# Uses {_MESSAGES}.` to machine.py, and check that wit/machine.wit has the interface `messages`"
 )
+# The same holds for this one, which needs cluster version 9.
+_PROFILE = "wit_world.imports.profile"
+
+
+def _without_profile() -> NoReturn:
+    raise RuntimeError(
+        f"the component was built without roles and claims: add the comment `# Uses {_PROFILE}.` to "
+        "machine.py, and check that wit/machine.wit has the interface `profile`"
+    )
 
 
 def _lease_function(wrapped: Callable[..., Any]) -> Callable[..., Any]:
@@ -104,6 +113,9 @@ class _NodeImports:
         self.remaining = _lease_function(_leases.remaining)
         self.detach = inspect.unwrap(_leases.detach)
         self.user = inspect.unwrap(_identity.user)
+        profile = sys.modules.get(_PROFILE)
+        self.roles: Callable[[], list[str]] = inspect.unwrap(profile.roles) if profile else _without_profile
+        self.claims: Callable[[], str] = inspect.unwrap(profile.claims) if profile else _without_profile
         self._scan = inspect.unwrap(_store.scan)
         self.emit: Callable[[bytes, bytes], None] = MethodType(inspect.unwrap(_events.emit), _events.Kind.PUT)
 

@@ -49,6 +49,8 @@ class Imports(Protocol):
     def detach(self, key: bytes, /) -> None: ...
     def remaining(self, lease: int, /) -> int: ...
     def user(self) -> str | None: ...
+    def roles(self) -> list[str]: ...
+    def claims(self) -> str: ...
     def messages(self) -> Messages: ...
 
 
@@ -100,8 +102,19 @@ class Context:
 
     @property
     def user(self) -> str | None:
-        """The caller. There is none in a cluster without users, and for a lease's end, a timer or a reply."""
+        """The caller, unless it is anonymous or the input is a lease's end, a timer or a reply."""
         return imports().user()
+
+    @property
+    def roles(self) -> list[str]:
+        """The names of the caller's roles, sorted."""
+        return imports().roles()
+
+    @property
+    def claims(self) -> dict[str, Any]:
+        """The claims of an end user's token that the operator has listed. Other callers have none."""
+        claims: dict[str, Any] = json.loads(imports().claims())
+        return claims
 
     @property
     def sender(self) -> str | None:

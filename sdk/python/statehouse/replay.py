@@ -57,6 +57,8 @@ class Input:
         self.index, self.offset = int(line["index"]), int(line.get("offset", 0))
         self.time_ms, self.revision = int(line["time"]), int(line["revision"])
         self.user: str | None = line.get("user")
+        self.roles: tuple[str, ...] = tuple(line.get("roles", ()))
+        self.claims: str = line.get("claims", "{}")
 
         outcome = line["outcome"]
         self.is_skipped = "host" in outcome and outcome["host"] not in _CRASHES

@@ -5,9 +5,10 @@ Each call has fresh globals, the log's clock and the time zone UTC. Fuel and mem
 """
 
 import bisect
+import json
 import os
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from types import ModuleType
@@ -48,6 +49,7 @@ K = TypeVar("K")
 E = TypeVar("E")
 
 COMMAND_BYTES_MAX = 2 << 20
+CLAIMS_BYTES_MAX = 1 << 10
 VALUE_BYTES_MAX = 4 << 20
 WRITE_BYTES_MAX = 16 << 20
 SCAN_BYTES = 1 << 20
@@ -132,6 +134,8 @@ class _Origin:
     sender: str | None = None
     timer: int | None = None
     outcome: Outcome | None = None
+    roles: tuple[str, ...] = ()
+    claims: str = "{}"
 
 
 @dataclass(frozen=True)
@@ -360,6 +364,12 @@ class _Call:
     def user(self) -> str | None:
         return self.origin.user
 
+    def roles(self) -> list[str]:
+        return list(self.origin.roles)
+
+    def claims(self) -> str:
+        return self.origin.claims
+
     def messages(self) -> Messages:
         return self
 
@@ -436,6 +446,10 @@ class Host:
 
     user: str | None = None
     """The user of the following calls."""
+    roles: Collection[str] = ()
+    """The roles of their caller."""
+    claims: dict[str, object]
+    """The claims of their caller, as values of JSON."""
     fresh_globals = True
     """Whether a call's changes to globals are undone after it, since a node forgets them."""
     leases_max = _LEASES_MAX
@@ -448,6 +462,8 @@ class Host:
         arguments: Mapping[str, object] | None = None,
         *,
         user: str | None = None,
+        roles: Collection[str] = (),
+        claims: Mapping[str, object] | None = None,
         time_ms: int = 1_700_000_000_000,
         leases_max: int = _LEASES_MAX,
         outbox_bytes: int = _OUTBOX_BYTES,
@@ -456,16 +472,17 @@ class Host:
     ) -> None:
         self._load(module, time_ms)
         self.fresh_globals = fresh_globals
-        self.user = user
+        self.user, self.roles, self.claims = user, roles, dict(claims or {})
         self.leases_max = leases_max
         self.outbox_bytes = outbox_bytes
         self.delivery_attempts = delivery_attempts
-        machine, origin = self._machine, _Origin(user)
+        machine, origin = self._machine, self._caller()
         data = _hook_arguments(machine.on_create, arguments)
         _typed(machine, lambda: self._run(machine, lambda ctx: machine.created(ctx, data, OWN), origin, True))
 
     def _load(self, module: ModuleType, time_ms: int) -> None:
         """Sets up a host whose machine has had no input."""
+        self.claims = {}
         self.sender: str | None = None
         """The machine that sends the following commands as messages. With a `user`, it is `machine:NAME`."""
         self.events: list[Emitted] = []
@@ -539,7 +556,9 @@ class Host:
             "created": lambda ctx: machine.created(ctx, played.data),
             "upgraded": lambda ctx: machine.upgraded(ctx, played.previous, played.data),
         }
-        origin = _Origin(played.user, played.sender, played.timer, played.outcome)
+        origin = _Origin(
+            played.user, played.sender, played.timer, played.outcome, played.roles, played.claims
+        )
         return self._run(machine, steps[played.kind], origin, True)
 
     @property
@@ -582,7 +601,15 @@ class Host:
         if len(command) > COMMAND_BYTES_MAX:
             raise ValueError(f"the command has {len(command)} bytes; a node accepts {COMMAND_BYTES_MAX}")
         user = f"machine:{self.sender}" if self.sender and self.user else self.user
-        return self._apply(command, _Origin(user, self.sender), mode)
+        return self._apply(command, _Origin(user, self.sender) if self.sender else self._caller(), mode)
+
+    def _caller(self) -> _Origin:
+        if isinstance(self.roles, str):
+            raise TypeError(f"`roles` is a list of names: write [{self.roles!r}]")
+        claims = json.dumps(self.claims, separators=(",", ":"), ensure_ascii=False)
+        if (size := len(claims.encode())) > CLAIMS_BYTES_MAX:
+            raise ValueError(f"the claims have {size} bytes; a node accepts {CLAIMS_BYTES_MAX}")
+        return _Origin(self.user, roles=tuple(sorted(set(self.roles))), claims=claims)
 
     def _apply(self, command: bytes, origin: _Origin, mode: int = STRICT) -> bytes:
         return self._run(self._machine, lambda ctx: self._machine.apply(ctx, command, mode), origin, True)
@@ -597,7 +624,7 @@ class Host:
         if request == schema.REQUEST:
             return schema.describe_tables(self._machine)
         return self._run(
-            self._machine, lambda ctx: self._machine.query(ctx, request, mode), _Origin(self.user), False
+            self._machine, lambda ctx: self._machine.query(ctx, request, mode), self._caller(), False
         )
 
     def rows(self, table: Table[K, T]) -> dict[K, T]:
@@ -617,7 +644,7 @@ class Host:
         """Replaces the machine's module and keeps its state. After an exception the old module stays."""
         new = _Program(module)
         interface, data = describe(new), _hook_arguments(new.on_upgrade, arguments)
-        origin = _Origin(self.user)
+        origin = self._caller()
         _typed(new, lambda: self._run(new, lambda ctx: new.upgraded(ctx, "0" * 64, data, OWN), origin, True))
         self._machine, self._interface = new, interface
 

@@ -62,7 +62,7 @@ def observe(ctx: Context) -> None:
 
 @command
 def greet(ctx: Context) -> str:
-    return f"{ctx.user} {ctx.sender} {ctx.remaining(7)}"
+    return f"{ctx.user} {ctx.sender} {ctx.remaining(7)} {ctx.roles} {ctx.claims}"
 
 
 @query
@@ -193,7 +193,15 @@ def test_inputs_have_their_context_and_origin(tmp_path: Path) -> None:
     null, reply = {"ok": "null"}, {"id": "3", "status": "unknown-receiver", "code": 0, "body": ""}
     content = text_of(
         {"lease": {"id": "7", "end": "5000", "keys": ["k"]}},
-        sent("greet", {}, {"ok": '"machine:shop shop 3.0"'}, user="machine:shop", origin={"machine": "shop"}),
+        sent(
+            "greet",
+            {},
+            {"ok": "\"machine:shop shop 3.0 ['ops'] {'age': 7}\""},
+            user="machine:shop",
+            roles=["ops"],
+            claims='{"age":7}',
+            origin={"machine": "shop"},
+        ),
         sent("plan", {}, {"ok": '["10","8"]'}),
         sent("observe", {}, null, origin={"timer": "10"}, time="3000"),
         sent("observe", {}, null, origin={"reply": reply}, time="3000", index="42"),

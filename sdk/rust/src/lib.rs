@@ -44,7 +44,7 @@
 //! # Layout
 //! - `machine`: the traits, with their inputs and answers
 //! - `place`: the context of an input or a query; `store`: the map; `table`: rows in a binary encoding
-//! - `messages`: timers, messages to other machines and webhooks
+//! - `messages`: timers, messages to other machines and webhooks; `profile`: the caller's roles and claims
 //! - `host`: the host's services; `testing` implements them for tests, and `component` with imports
 //! - `json`: JSON with serde; `typed`: typed machines; each needs the feature of its name
 
@@ -59,6 +59,7 @@ pub mod json;
 mod machine;
 mod messages;
 mod place;
+mod profile;
 mod store;
 mod table;
 #[cfg(not(target_family = "wasm"))]

@@ -25,6 +25,7 @@ mod bank {
     #[task]
     fn context(ctx: &Context) -> String {
         let (user, timer, left) = (ctx.user().unwrap(), ctx.timer().unwrap(), ctx.remaining(3).unwrap());
+        let user = format!("{user}/{}/{}", ctx.roles()[0], ctx.claim::<u8>("age").unwrap());
         format!("{} {} {user} {timer} {}", ctx.index(), ctx.time_ms(), left.as_millis())
     }
 

@@ -34,7 +34,8 @@ const machine = {
   ),
   greet: command(
     { returns: t.string },
-    (_, { user, sender, leases }) => `${user} ${sender} ${leases.remaining(7n)}`,
+    (_, { user, sender, leases, roles, claims }) =>
+      `${user} ${sender} ${leases.remaining(7n)} ${roles} ${claims.age}`,
   ),
   left: query({ args: { name: t.string }, returns: t.option(t.u32) }, ({ name }) => shares.get(name)),
   ended: onLeaseEnded(({ lease, keys }) => void seen.push([lease, keys])),
@@ -135,8 +136,8 @@ test("inputs have their context and origin", () => {
     { lease: { id: "7", end: "5000", keys: ["k"] } },
     sent(
       { greet: {} },
-      { ok: '"machine:shop shop 3000"' },
-      { user: "machine:shop", origin: { machine: "shop" } },
+      { ok: '"machine:shop shop 3000 ops 7"' },
+      { user: "machine:shop", roles: ["ops"], claims: '{"age":7}', origin: { machine: "shop" } },
     ),
     sent({ plan: {} }, { ok: '["10","8"]' }),
     sent({ observe: {} }, { ok: "null" }, { origin: { timer: "10" }, time: "3000" }),

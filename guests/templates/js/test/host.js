@@ -75,6 +75,16 @@ export function user() {
   return undefined;
 }
 
+export function roles() {
+  call?.run.note("roles");
+  return [];
+}
+
+export function claims() {
+  call?.run.note("claims");
+  return "{}";
+}
+
 export function grant(ttlMs) {
   const lease = BigInt(attached.size + 1);
   change("grant", attached, lease, []);

@@ -31,6 +31,9 @@ func init() { time.Local = time.UTC }
 type Host struct {
 	// User sends the following inputs. It is empty in a cluster without users.
 	User string
+	// Roles and Claims are those of their caller. The claims are values of JSON.
+	Roles  []string
+	Claims map[string]any
 	// Sender is the machine that sends the following commands as messages. If User is set, their user is machine:SENDER.
 	Sender string
 	// LeasesMax is the machine's limit on leases.
@@ -44,8 +47,8 @@ type Host struct {
 	state  state
 	index  uint64
 	timeMs uint64
-	// replayedUser is set during an input of a replay file.
-	replayedUser *string
+	// replayed is set during an input of a replay file.
+	replayed *caller
 	// globals has the functions that may change a global.
 	globals map[string]lint.Global
 }

@@ -60,8 +60,8 @@ type line struct {
 }
 
 type recordedInput struct {
+	caller
 	Index, Time, Revision uint64 `json:",string"`
-	User                  string
 	Outcome               struct {
 		Ok      blob
 		Refused *guest.Refusal
@@ -211,9 +211,9 @@ func (p *player) play(recorded *recordedInput) error {
 	} else if !hasCrashed && outcome.Ok == nil && outcome.Refused == nil {
 		return errors.New("the input has no outcome")
 	}
-	p.replayedUser, p.Sender = &recorded.User, recorded.Origin.Machine
+	p.replayed, p.Sender = &recorded.caller, recorded.Origin.Machine
 	answer, err := p.send(input, fired)
-	p.replayedUser, p.Sender = nil, ""
+	p.replayed, p.Sender = nil, ""
 
 	name := fmt.Sprintf("the input %#.500q at index %d", input.Bytes, recorded.Index)
 	if input.Kind == guest.InputLeaseEnded {

@@ -317,20 +317,6 @@ func (c *call) Remaining(id uint64) (uint64, bool) {
 	return max(c.leases[id].deadlineMs, c.host.timeMs) - c.host.timeMs, c.lives(id)
 }
 
-func (c *call) User() (string, bool) {
-	c.note("user")
-	if user := c.host.replayedUser; user != nil {
-		return *user, *user != ""
-	}
-	if c.kind == guest.InputLeaseEnded || c.fired != nil {
-		return "", false
-	}
-	if sender, ok := c.CurrentSender(); ok && c.host.User != "" {
-		return "machine:" + sender, true
-	}
-	return c.host.User, c.host.User != ""
-}
-
 func (c *call) Log(message string) {
 	c.logLines++
 	limit("log lines of one input", c.logLines, logLinesMax)

@@ -58,6 +58,11 @@ impl Json {
         self.text().map(Vec::from).or_else(|| base64(self.get("base64")?.text()?))
     }
 
+    pub fn list_of_texts(&self) -> Option<Vec<String>> {
+        let Json::List(list) = self else { return None };
+        list.iter().map(|element| element.text().map(str::to_owned)).collect()
+    }
+
     pub fn list_of_bytes(&self) -> Option<Vec<Vec<u8>>> {
         if let Json::List(list) = self { list.iter().map(Json::bytes).collect() } else { None }
     }

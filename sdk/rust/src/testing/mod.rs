@@ -5,6 +5,7 @@
 //! [`TestHost::settle`] ends them. Exceeding a limit of the contract panics, where a node would trap. The
 //! host also panics if a resident machine changes its memory and then refuses the input.
 
+mod caller;
 mod coverage;
 mod delivery;
 mod globals;
@@ -16,9 +17,11 @@ mod script;
 mod simulated;
 mod syntax;
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
+use self::caller::{CALLER, Caller};
+pub(crate) use self::caller::{claims, roles, user};
 use self::guest::{Guest, Input, ResidentGuest, StoredGuest};
 pub use self::outbox::{Entry, EntryKind};
 pub use self::replay::Replay;
@@ -44,20 +47,12 @@ pub(crate) fn random_u64() -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-thread_local!(static USER: RefCell<Option<String>> = const { RefCell::new(None) });
-
-/// The user of the current call.
-pub(crate) fn user() -> Option<String> {
-    globals::note("user");
-    USER.with_borrow(Option::clone)
-}
-
 /// Runs one machine in a test.
 pub struct TestHost {
     guest: Box<dyn Guest>,
     host: Simulated,
-    /// The user of the next commands and queries.
-    user: Option<String>,
+    /// The caller of the next commands and queries.
+    caller: Caller,
     /// The machine that sends the next commands.
     sender: Option<String>,
     checks_globals: bool,
@@ -103,20 +98,15 @@ impl TestHost {
         TestHost::create(Box::new(ResidentGuest::<M>::new()), None, configuration)
     }
 
-    fn with(guest: Box<dyn Guest>, host: Simulated, user: Option<String>) -> TestHost {
-        TestHost { guest, host, user, sender: None, checks_globals: globals::IS_CHECKED_BY_DEFAULT }
+    fn with(guest: Box<dyn Guest>, host: Simulated, caller: Caller) -> TestHost {
+        TestHost { guest, host, caller, sender: None, checks_globals: globals::IS_CHECKED_BY_DEFAULT }
     }
 
     fn create(guest: Box<dyn Guest>, user: Option<&str>, configuration: &[u8]) -> Result<TestHost, Refusal> {
-        let user = user.map(str::to_owned);
-        let mut host = TestHost::with(guest, Simulated::new(START_MS), user);
+        let caller = Caller::named(user.map(str::to_owned));
+        let mut host = TestHost::with(guest, Simulated::new(START_MS), caller);
         host.input(&Input::Created(configuration))?;
         Ok(host)
-    }
-
-    /// Sends the next commands, queries and upgrades as this user, or without a user.
-    pub fn set_user(&mut self, user: Option<&str>) {
-        self.user = user.map(str::to_owned);
     }
 
     /// Applies a command.
@@ -135,7 +125,7 @@ impl TestHost {
     /// # Panics
     /// If a resident machine changes its state during the query, for example through a `Cell`.
     pub fn query(&self, request: &[u8]) -> Answer {
-        USER.set(self.user.clone());
+        CALLER.set(self.caller.clone());
         let before = self.guest.save();
         let (index, time_ms, revision) = self.host.place();
         let view = View { host: &self.host, index, time_ms, revision };
@@ -276,10 +266,12 @@ impl TestHost {
 
     /// Begins an input, and passes it to the machine. It panics where a node would trap.
     fn call_guest(&mut self, input: &Input, origin: Origin) -> Answer {
-        USER.set(match (&origin, input) {
-            (Origin::Timer(_) | Origin::Reply(_), _) | (_, Input::LeaseEnded(_)) => None,
-            (Origin::Machine(name), _) => self.user.as_ref().map(|_| format!("machine:{name}")),
-            (Origin::Other, _) => self.user.clone(),
+        CALLER.set(match (&origin, input) {
+            (Origin::Timer(_) | Origin::Reply(_), _) | (_, Input::LeaseEnded(_)) => Caller::default(),
+            (Origin::Machine(name), _) => {
+                Caller::named(self.caller.user.as_ref().map(|_| format!("machine:{name}")))
+            }
+            (Origin::Other, _) => self.caller.clone(),
         });
         self.call_guest_at(input, origin, 0)
     }
@@ -320,7 +312,7 @@ impl TestHost {
     /// Copies the state and the user to a host of the stored machine `M`.
     pub(crate) fn copy_stored<M: Stored + 'static>(&self) -> TestHost {
         let (guest, host) = (Box::new(StoredGuest::<M>::new()), Simulated::new(START_MS));
-        let mut copy = TestHost::with(guest, host, self.user.clone());
+        let mut copy = TestHost::with(guest, host, self.caller.clone());
         copy.checks_globals = self.checks_globals;
         copy.restore(&Snapshot { state: self.host.state(), memory: self.guest.save() });
         copy
@@ -339,7 +331,7 @@ impl TestHost {
 
     /// Runs `read` in place of a query.
     pub(crate) fn inspect<T>(&self, read: impl FnOnce(&View, &crate::Store) -> T) -> T {
-        USER.set(self.user.clone());
+        CALLER.set(self.caller.clone());
         let (index, time_ms, revision) = self.host.place();
         let view = View { host: &self.host, index, time_ms, revision };
         // A test may read with tables of its own, or of another version.

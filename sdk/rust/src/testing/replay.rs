@@ -8,7 +8,7 @@ use super::coverage::{Coverage, successor};
 use super::guest::{Input, StoredGuest};
 use super::json::Json;
 use super::simulated::{Origin, Simulated};
-use super::{TestHost, USER, shown};
+use super::{CALLER, Caller, TestHost, shown};
 use crate::{Answer, LeaseEnd, Outcome, Refusal, Status, Stored, Upgrade};
 
 const FORMAT: u64 = 1;
@@ -53,7 +53,7 @@ impl TestHost {
         let play = || {
             let lines = read_lines(&std::fs::read(&path).map_err(|error| error.to_string())?)?;
             let guest = Box::new(StoredGuest::<M>::new());
-            let host = TestHost::with(guest, load(&lines)?, None);
+            let host = TestHost::with(guest, load(&lines)?, Caller::default());
             let mut player = Player { host, compares, first_mended: None };
             each(&lines, "input", |input| player.play(input))?;
             Ok(player.host)
@@ -185,7 +185,7 @@ impl Player {
             Some(_) => return Ok(()),
             None => Some(recorded_answer(outcome)?),
         };
-        USER.set(line.optional("user", Json::text)?.map(str::to_owned));
+        CALLER.set(Caller::recorded(line)?);
         let name = || format!("{} at index {index}", quoted(&input.to_string()));
         let before = self.host.host.checkpoint();
         let answer = catch_unwind(AssertUnwindSafe(|| self.host.call_guest_at(input, origin, offset)));

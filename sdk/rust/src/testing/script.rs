@@ -2,7 +2,7 @@
 //! file can test a machine natively, as a component and on a cluster.
 
 use super::delivery::{Attempt, Occurrence};
-use super::syntax::{Ending, Line, printable};
+use super::syntax::{Ending, Line, printable, split_user};
 use super::{Entry, EntryKind, EventKind, START_MS, TestHost};
 use crate::{Answer, Outcome, Status};
 
@@ -20,11 +20,11 @@ const STATUSES: [Status; 6] = [
 ];
 
 impl TestHost {
-    /// Plays a script: `apply TEXT`, `query TEXT` (either with `--hex`), `user [NAME]`, `advance TIME`,
-    /// `grant TIME`, `revoke ID`, `events [REVISION]`, `outbox`, `settle ID STATUS [CODE] [BODY]`,
-    /// `sender [NAME]`. `!` before a line expects a refusal, and `!3` one with code 3. Lines of the form
-    /// `= TEXT` give the expected output of the line before them. Times in the output count from the start of
-    /// 2026, as those of `module run` do.
+    /// Plays a script: `apply TEXT`, `query TEXT` (either with `--hex`), `advance TIME`, `grant TIME`,
+    /// `revoke ID`, `events [REVISION]`, `outbox`, `settle ID STATUS [CODE] [BODY]`,
+    /// `user [NAME] [--role ROLE,...] [--claims JSON]`, `sender [NAME]`. `!` before a line expects a refusal,
+    /// and `!3` one with code 3. Lines of the form `= TEXT` give the expected output of the line before them.
+    /// Times in the output count from the start of 2026, as those of `module run` do.
     ///
     /// # Panics
     /// At the first line with another result. The message has its number.
@@ -65,7 +65,12 @@ impl TestHost {
     fn deed(&mut self, word: &str, rest: &str) -> Result<Vec<String>, String> {
         let number = |text: &str| text.parse::<u64>().map_err(|_| format!("{text:?} is no number"));
         match word {
-            "user" => self.set_user(Some(rest).filter(|name| !name.is_empty())),
+            "user" => {
+                let (name, roles, claims) = split_user(rest);
+                self.set_user(name);
+                self.set_roles(&roles);
+                self.set_claims(claims);
+            }
             "sender" => self.set_sender(Some(rest).filter(|name| !name.is_empty())),
             "advance" => {
                 let passed = self.pass_time(milliseconds(rest)?);

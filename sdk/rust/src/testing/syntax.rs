@@ -67,6 +67,18 @@ impl Ending {
     }
 }
 
+/// Splits the rest of a line `user [NAME] [--role ROLE,...] [--claims JSON]`. A name may have spaces.
+pub fn split_user(rest: &str) -> (Option<&str>, Vec<&str>, &str) {
+    let (rest, claims) = rest.split_once("--claims ").unwrap_or((rest, "{}"));
+    let mut parts = rest.split("--role ");
+    let name = parts.next().map(str::trim).filter(|name| !name.is_empty());
+    (
+        name,
+        parts.flat_map(|roles| roles.split(',')).map(str::trim).collect(),
+        claims.trim().trim_matches('\''),
+    )
+}
+
 /// Converts bytes to one line of text: escapes control characters and invalid UTF-8.
 pub fn printable(bytes: &[u8]) -> String {
     let mut line = String::with_capacity(bytes.len());

@@ -51,8 +51,8 @@ impl<'a> View<'a> {
         super::chrono::DateTime::UNIX_EPOCH + Duration::from_millis(self.time_ms())
     }
 
-    /// The user that made the call. `None` if the cluster has no users, when a lease ends, and for a
-    /// timer or a reply.
+    /// The user that made the call. `None` if the cluster has no users, for an anonymous caller, when a
+    /// lease ends, and for a timer or a reply.
     pub fn user(&self) -> Option<String> {
         self.place.user()
     }

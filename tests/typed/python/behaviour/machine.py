@@ -154,6 +154,8 @@ def ended(lease: U64, keys: list[str]) -> None:
 @task
 def ring(ctx: Context, text: str) -> None:
     notes.insert(text)
+    if text == "whoami":
+        notes.insert(whoami(ctx))
     if text == "refuse":
         raise TooFew(0)
     if text == "crash":
@@ -214,3 +216,13 @@ def noted() -> list[str]:
 def remaining(ctx: Context, lease: U64) -> U64 | None:
     seconds = ctx.remaining(lease)
     return None if seconds is None else round(seconds * 1000)
+
+
+@command(refuses=False)
+def sign_in(ctx: Context) -> str:
+    return whoami(ctx)
+
+
+@query
+def whoami(ctx: Context) -> str:
+    return f"{ctx.user or ''}|{','.join(ctx.roles)}|{ctx.claims.get('name') or ''}"

@@ -1,5 +1,6 @@
 """Plays the file of cases in $BEHAVIOUR_CASES, and host.txt beside it, in the test host."""
 
+import json
 import os
 import re
 from pathlib import Path
@@ -22,6 +23,10 @@ def result_of(host: Host, action: str) -> str:
     if kind == "outbox":
         entries = (f"{each.id}:{'failed' if each.is_failed else each.attempts}" for each in host.outbox)
         return f"[{' '.join(entries)}]"
+    if kind == "user":
+        name, roles, claims = re.split(r" ?--\w+ ", request)
+        host.user, host.roles, host.claims = name or None, roles.split(","), json.loads(claims)
+        return "ok"
     if kind == "grant":
         return str(host.grant(int(request) / 1000))
     if kind == "advance":

@@ -15,6 +15,10 @@ const VERBS = {
   grant: (host, ms) => host.grantLease(Number(ms)),
   renew: (host, id) => host.renewLease(BigInt(id)),
   revoke: (host, id) => host.revokeLease(BigInt(id)),
+  user(host, text) {
+    const [name, roles, claims] = text.split(/ ?--\w+ /);
+    Object.assign(host, { user: name || undefined, roles: roles.split(","), claims: JSON.parse(claims) });
+  },
   outbox: (host) =>
     `[${host.outbox.map((entry) => `${entry.id}:${entry.isFailed ? "failed" : entry.attempts}`).join(" ")}]`,
 };

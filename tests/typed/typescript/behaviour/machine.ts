@@ -111,8 +111,10 @@ export const ended = onLeaseEnded(({ keys }) => {
   notes.insert(`ended:${keys}`);
 });
 
-export const ring = task({ args: { text: t.string }, throws: Failure }, ({ text }, { timer, cancel }) => {
+export const ring = task({ args: { text: t.string }, throws: Failure }, ({ text }, context) => {
+  const { timer, cancel } = context;
   notes.insert(text);
+  if (text === "whoami") notes.insert(whoami.run({}, context));
   if (text === "refuse") throw Failure.refusal("tooFew", 0n);
   if (text === "crash") throw new Error(text);
   if (text === "once" && timer) cancel(timer);
@@ -178,3 +180,9 @@ export const remaining = query(
     return ms === undefined ? undefined : BigInt(ms);
   },
 );
+
+export const whoami = query({ returns: t.string }, (_, { user, roles, claims }) =>
+  [user, roles.join(), claims["name"]].join("|"),
+);
+
+export const signIn = command({ returns: t.string }, (_, context) => whoami.run({}, context));

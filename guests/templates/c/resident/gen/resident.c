@@ -31,6 +31,14 @@ extern void __wasm_import_statehouse_machine_messages_current_sender(uint8_t *);
 __attribute__((__import_module__("statehouse:machine/messages@0.1.0"), __import_name__("current-outcome")))
 extern void __wasm_import_statehouse_machine_messages_current_outcome(uint8_t *);
 
+// Imported Functions from `statehouse:machine/profile@0.1.0`
+
+__attribute__((__import_module__("statehouse:machine/profile@0.1.0"), __import_name__("roles")))
+extern void __wasm_import_statehouse_machine_profile_roles(uint8_t *);
+
+__attribute__((__import_module__("statehouse:machine/profile@0.1.0"), __import_name__("claims")))
+extern void __wasm_import_statehouse_machine_profile_claims(uint8_t *);
+
 // Imported Functions from `statehouse:machine/snapshot-stream@0.1.0`
 
 __attribute__((__import_module__("statehouse:machine/snapshot-stream@0.1.0"), __import_name__("write")))
@@ -204,6 +212,17 @@ void resident_option_u64_free(resident_option_u64_t *ptr) {
 void statehouse_machine_messages_option_outcome_free(statehouse_machine_messages_option_outcome_t *ptr) {
   if (ptr->is_some) {
     statehouse_machine_messages_outcome_free(&ptr->val);
+  }
+}
+
+void resident_list_string_free(resident_list_string_t *ptr) {
+  size_t list_len = ptr->len;
+  if (list_len > 0) {
+    resident_string_t *list_ptr = ptr->ptr;
+    for (size_t i = 0; i < list_len; i++) {
+      resident_string_free(&list_ptr[i]);
+    }
+    free(list_ptr);
   }
 }
 
@@ -521,6 +540,22 @@ bool statehouse_machine_messages_current_outcome(statehouse_machine_messages_out
   }
   *ret = option.val;
   return option.is_some;
+}
+
+void statehouse_machine_profile_roles(resident_list_string_t *ret) {
+  __attribute__((__aligned__(sizeof(void*))))
+  uint8_t ret_area[(2*sizeof(void*))];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_statehouse_machine_profile_roles(ptr);
+  *ret = (resident_list_string_t) { (resident_string_t*)(*((uint8_t **) (ptr + 0))), (*((size_t*) (ptr + sizeof(void*)))) };
+}
+
+void statehouse_machine_profile_claims(resident_string_t *ret) {
+  __attribute__((__aligned__(sizeof(void*))))
+  uint8_t ret_area[(2*sizeof(void*))];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_statehouse_machine_profile_claims(ptr);
+  *ret = (resident_string_t) { (uint8_t*)(*((uint8_t **) (ptr + 0))), (*((size_t*) (ptr + sizeof(void*)))) };
 }
 
 void statehouse_machine_snapshot_stream_write(resident_list_u8_t *chunk) {

@@ -84,6 +84,11 @@ typedef struct {
   statehouse_machine_messages_outcome_t val;
 } statehouse_machine_messages_option_outcome_t;
 
+typedef struct {
+  resident_string_t *ptr;
+  size_t len;
+} resident_list_string_t;
+
 typedef uint8_t statehouse_machine_events_kind_t;
 
 #define STATEHOUSE_MACHINE_EVENTS_KIND_PUT 0
@@ -212,7 +217,8 @@ typedef struct {
 
 // Imported Functions from `statehouse:machine/identity@0.1.0`
 // Returns the user who sent the command or query, or who creates or upgrades the machine. It is the same on every
-// replica. There is none if the cluster has no users, or if the input is `lease-ended`, a timer or a reply.
+// replica. There is none if the cluster has no users, if the caller is anonymous, or if the input is `lease-ended`, a
+// timer or a reply.
 extern bool statehouse_machine_identity_user(resident_string_t *ret);
 
 // Imported Functions from `statehouse:machine/messages@0.1.0`
@@ -234,6 +240,13 @@ extern bool statehouse_machine_messages_current_timer(uint64_t *ret);
 extern bool statehouse_machine_messages_current_sender(resident_string_t *ret);
 // Returns the outcome, if the current command is the `reply` of a message or webhook.
 extern bool statehouse_machine_messages_current_outcome(statehouse_machine_messages_outcome_t *ret);
+
+// Imported Functions from `statehouse:machine/profile@0.1.0`
+// Returns the names of the caller's roles, sorted.
+extern void statehouse_machine_profile_roles(resident_list_string_t *ret);
+// Returns a JSON object of at most 1 KiB: those claims of an end user's token that the operator has listed for its
+// issuer. It is `{}` for all other callers.
+extern void statehouse_machine_profile_claims(resident_string_t *ret);
 
 // Imported Functions from `statehouse:machine/snapshot-stream@0.1.0`
 // Appends a chunk of at most 1 MiB. A snapshot can have any number of chunks.
@@ -280,6 +293,8 @@ void resident_option_list_u8_free(resident_option_list_u8_t *ptr);
 void resident_option_u64_free(resident_option_u64_t *ptr);
 
 void statehouse_machine_messages_option_outcome_free(statehouse_machine_messages_option_outcome_t *ptr);
+
+void resident_list_string_free(resident_list_string_t *ptr);
 
 void statehouse_machine_leases_result_u64_failure_free(statehouse_machine_leases_result_u64_failure_t *ptr);
 

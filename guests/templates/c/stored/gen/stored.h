@@ -84,6 +84,11 @@ typedef struct {
   statehouse_machine_messages_outcome_t val;
 } statehouse_machine_messages_option_outcome_t;
 
+typedef struct {
+  stored_string_t *ptr;
+  size_t len;
+} stored_list_string_t;
+
 typedef struct statehouse_machine_store_pair_t {
   stored_list_u8_t   key;
   stored_list_u8_t   value;
@@ -220,7 +225,8 @@ typedef struct {
 
 // Imported Functions from `statehouse:machine/identity@0.1.0`
 // Returns the user who sent the command or query, or who creates or upgrades the machine. It is the same on every
-// replica. There is none if the cluster has no users, or if the input is `lease-ended`, a timer or a reply.
+// replica. There is none if the cluster has no users, if the caller is anonymous, or if the input is `lease-ended`, a
+// timer or a reply.
 extern bool statehouse_machine_identity_user(stored_string_t *ret);
 
 // Imported Functions from `statehouse:machine/messages@0.1.0`
@@ -242,6 +248,13 @@ extern bool statehouse_machine_messages_current_timer(uint64_t *ret);
 extern bool statehouse_machine_messages_current_sender(stored_string_t *ret);
 // Returns the outcome, if the current command is the `reply` of a message or webhook.
 extern bool statehouse_machine_messages_current_outcome(statehouse_machine_messages_outcome_t *ret);
+
+// Imported Functions from `statehouse:machine/profile@0.1.0`
+// Returns the names of the caller's roles, sorted.
+extern void statehouse_machine_profile_roles(stored_list_string_t *ret);
+// Returns a JSON object of at most 1 KiB: those claims of an end user's token that the operator has listed for its
+// issuer. It is `{}` for all other callers.
+extern void statehouse_machine_profile_claims(stored_string_t *ret);
 
 // Imported Functions from `statehouse:machine/store@0.1.0`
 extern bool statehouse_machine_store_get(stored_list_u8_t *key, stored_list_u8_t *ret);
@@ -291,6 +304,8 @@ void stored_option_list_u8_free(stored_option_list_u8_t *ptr);
 void stored_option_u64_free(stored_option_u64_t *ptr);
 
 void statehouse_machine_messages_option_outcome_free(statehouse_machine_messages_option_outcome_t *ptr);
+
+void stored_list_string_free(stored_list_string_t *ptr);
 
 void statehouse_machine_store_pair_free(statehouse_machine_store_pair_t *ptr);
 

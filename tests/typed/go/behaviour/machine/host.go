@@ -22,8 +22,10 @@ func declareHostFunctions() {
 	guest.Command("schedule(ms, repeats, text)", schedule, "")
 	guest.Command("cancel(timer)", func(ctx *guest.Context, timer guest.EntryID) bool { return ctx.Cancel(timer) }, "")
 	guest.Command("spend(what, count, size)", spend, "")
+	guest.Command("sign-in()", func(ctx *guest.Context) string { return whoami(&ctx.View) }, "")
 	guest.Query("noted()", noted, "")
 	guest.Query("remaining(lease)", remaining, "")
+	guest.Query("whoami()", whoami, "")
 	guest.Task("ring(text)", ring)
 	guest.OnLeaseEnd(func(ctx *guest.Context, _ guest.Lease, keys []string) {
 		notes.Insert(ctx, "ended:"+strings.Join(keys, ","))
@@ -57,6 +59,9 @@ func schedule(ctx *guest.Context, ms uint64, repeats bool, text string) guest.En
 func ring(ctx *guest.Context, text string) *Failure {
 	notes.Insert(ctx, text)
 	check(text != "crash")
+	if text == "whoami" {
+		notes.Insert(ctx, whoami(&ctx.View))
+	}
 	if timer, _ := ctx.Timer(); text == "once" {
 		ctx.Cancel(timer)
 	} else if text == "refuse" {
@@ -95,4 +100,10 @@ func remaining(view *guest.View, lease guest.Lease) *uint64 {
 		return wit.Some(uint64(left.Milliseconds()))
 	}
 	return nil
+}
+
+func whoami(view *guest.View) string {
+	user, _ := view.User()
+	name, _ := guest.Claim[string](view, "name")
+	return user + "|" + strings.Join(view.Roles(), ",") + "|" + name
 }

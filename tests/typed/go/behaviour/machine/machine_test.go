@@ -1,6 +1,7 @@
 package machine
 
 import (
+	"encoding/json"
 	"fmt"
 	"os"
 	"strconv"
@@ -30,6 +31,12 @@ func play(host *guesttest.Host, step string) string {
 	kind, isCall := map[string]guest.InputKind{"apply": guest.InputCommand, "query": guest.InputQuery}[verb]
 	if step == "events" {
 		return fmt.Sprint(len(guesttest.Events[Event](host)))
+	} else if verb == "user" {
+		name, options, _ := strings.Cut(bytes, "--role ")
+		roles, claims, _ := strings.Cut(options, " --claims ")
+		host.User, host.Roles, host.Claims = strings.TrimSpace(name), strings.Split(roles, ","), nil
+		check(json.Unmarshal([]byte(claims), &host.Claims) == nil)
+		return "ok"
 	} else if !isCall {
 		number, _ := strconv.ParseUint(bytes, 10, 64)
 		return playOnHost(host, verb, number)

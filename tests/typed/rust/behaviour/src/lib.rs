@@ -155,6 +155,9 @@ pub mod behaviour {
     fn ring(ctx: &Context, text: &str) -> Result<(), Failure> {
         NOTES.insert(ctx, text.to_owned());
         assert_ne!(text, "crash");
+        if text == "whoami" {
+            NOTES.insert(ctx, whoami(ctx));
+        }
         if text == "once" {
             ctx.cancel(ctx.timer().unwrap());
         }
@@ -174,6 +177,17 @@ pub mod behaviour {
     #[query]
     fn remaining(view: &View, lease: u64) -> Option<u64> {
         view.remaining(lease).map(|time| time.as_millis() as u64)
+    }
+
+    #[command]
+    fn sign_in(ctx: &Context) -> String {
+        whoami(ctx)
+    }
+
+    #[query]
+    fn whoami(view: &View) -> String {
+        let name: String = view.claim("name").unwrap_or_default();
+        format!("{}|{}|{name}", view.user().unwrap_or_default(), view.roles().join(","))
     }
 
     #[query]

@@ -32,6 +32,10 @@ fn play(host: &mut TestHost, step: &str) -> String {
     let answer = catch_unwind(AssertUnwindSafe(|| match step.split_once(' ').unwrap_or((step, "")) {
         ("apply", command) => Some(host.apply(command.as_bytes())),
         ("query", query) => Some(host.query(query.as_bytes())),
+        ("user", _) => {
+            host.play(step);
+            Some(Ok("ok".into()))
+        }
         (verb, number) => Some(Ok(act(host, verb, number.parse().unwrap_or(0))?.into_bytes())),
     }));
     match answer.map(|answer| answer.expect("the step is unknown")) {

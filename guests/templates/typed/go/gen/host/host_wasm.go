@@ -7,6 +7,7 @@ import (
 	leases "example.com/machine-name/gen/statehouse_machine_leases"
 	log "example.com/machine-name/gen/statehouse_machine_log"
 	messages "example.com/machine-name/gen/statehouse_machine_messages"
+	profile "example.com/machine-name/gen/statehouse_machine_profile"
 	store "example.com/machine-name/gen/statehouse_machine_store"
 	types "example.com/machine-name/gen/statehouse_machine_types"
 	witRuntime "example.com/machine-name/gen/wit/runtime"
@@ -51,7 +52,7 @@ func handle(input guest.Input) Answer {
 	return witTypes.Ok[[]byte, types.Refusal](answer)
 }
 
-// imports implements guest.Host, guest.Spans and guest.Messages.
+// imports implements guest.Host, guest.Spans, guest.Messages and guest.Profile.
 type imports struct{ store.Direct }
 
 var _ guest.Messages = &imports{}
@@ -69,6 +70,9 @@ func (*imports) User() (string, bool) {
 	name := identity.User()
 	return name.SomeOr(""), name.IsSome()
 }
+
+func (*imports) CallerRoles() []string { return profile.Roles() }
+func (*imports) CallerClaims() string  { return profile.Claims() }
 
 func (*imports) Schedule(command []byte, atMs, intervalMs uint64) (guest.EntryID, error) {
 	return entry(messages.Schedule(command, atMs, intervalMs))
