@@ -16,6 +16,8 @@ pub const REPAIR: &str = "In a cluster, remove this node (statehouse member remo
 /// Marks the message of a `LimitReached` that is about a rate. The error has no other field, and nodes of all
 /// releases use these words.
 pub const RATE_UNIT: &str = "commands a second";
+/// The same for a rate of queries.
+pub const QUERY_RATE_UNIT: &str = "queries a second";
 
 /// A failure of this computer. The operation was neither done nor refused. Never replicated.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -91,10 +93,10 @@ impl Error {
         Some(error(message.to_owned()))
     }
 
-    /// Whether this is a limit on the rate of commands, which passes by itself.
+    /// Whether this is a limit on the rate of commands or queries, which passes by itself.
     #[doc(hidden)]
     pub fn is_rate_limit(&self) -> bool {
-        matches!(self, Error::LimitReached(why) if why.contains(RATE_UNIT))
+        matches!(self, Error::LimitReached(why) if why.contains(RATE_UNIT) || why.contains(QUERY_RATE_UNIT))
     }
 
     /// Whether a command that ended with this error may have been applied. Otherwise it certainly was not.

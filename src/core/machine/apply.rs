@@ -19,6 +19,7 @@ use bytes::Bytes;
 use super::batch::{Act, AppliedState, Batch, Create, Operation, SequenceInfo, Upgrade};
 use super::chain;
 use super::guest::{Ending, Guest, Input, Instance};
+use super::input_records::InputRun;
 use super::lease::LeaseCounts;
 use super::outbox::DeferredWork;
 use super::outcome::{Context, HostCode, Outcome, OutcomeAt};
@@ -347,12 +348,13 @@ impl<'a> BatchRun<'a> {
     fn begin_operation(&mut self, operation: &Operation) {
         let quota = operation.quota.as_deref().filter(|_| operation.is_charged());
         let call_state = self.call_state();
-        call_state.set_user(operation.input_user());
+        call_state.set_user(operation.input_principal());
         let quota = quota.copied().unwrap_or_default();
         call_state.set_quota(quota);
         if let Some(editor) = table_editor::editor_of(&operation.user) {
             call_state.set_owner(Some(&Owner { user: editor.to_owned(), quota }));
         }
+        self.blame(&operation.user);
         self.deferred.has_begun = false;
     }
 
@@ -366,7 +368,7 @@ impl<'a> BatchRun<'a> {
         if !self.lives(numbered.session)? {
             return Ok(self.here(Outcome::Host(HostCode::UnknownSession)));
         }
-        if !self.admit(numbered.session, &operation.user)? {
+        if !self.admit(numbered.session, operation.account())? {
             return Ok(self.here(Outcome::Host(HostCode::ForeignSession)));
         }
         let settings = self.settings;
@@ -531,16 +533,24 @@ impl<'a> BatchRun<'a> {
 
     /// Runs one input with a savepoint.
     pub(super) fn input(&mut self, input: Input) -> Result<Outcome, Abort> {
-        let outcome = match self.skip_failed_input() {
-            Some(code) => Outcome::Host(code),
-            None => self.run_input(self.offset - 1, &input)?,
+        let (offset, earlier_notes, failure) = (self.offset, self.notes.len(), self.skip_failed_input());
+        let recorded = InputRun::begin(self.index, offset, failure.is_some());
+        let outcome = match failure {
+            Some(code) => Ok(Outcome::Host(code)),
+            None => self.run_input(offset, &input),
         };
+        if let (Some(run), Some(call_state)) = (recorded, &self.call_state) {
+            run.end(&input, call_state, outcome.as_ref().ok(), &self.notes[earlier_notes..]);
+        }
+        let outcome = outcome?;
         match outcome {
             Outcome::Ok(_) => self.tally.commands += u64::from(matches!(input, Input::Command(_))),
             Outcome::Host(HostCode::Trapped | HostCode::Exhausted) => {
                 // An import finds the size of its steps by running out of fuel.
                 let is_edit = self.call_state().user() == Some(table_editor::USER);
-                self.tally.crashes += u32::from(!is_edit);
+                if !is_edit {
+                    self.count_crash();
+                }
             }
             _ => {}
         }
@@ -569,6 +579,7 @@ impl<'a> BatchRun<'a> {
             Ending::Answer(_) if call_state.is_over_timer_quota() => {
                 Ok(self.undo(HostCode::TooManyUserLeases))
             }
+            Ending::Answer(_) if call_state.is_over_outbox_share() => Ok(self.undo(HostCode::UserStateFull)),
             Ending::Answer(answer) => {
                 if !self.is_resident() && !self.call_state().charge_rows()? {
                     return Ok(self.undo(HostCode::UserStateFull));

@@ -7,6 +7,7 @@ use prost::Message;
 use super::lease::LeaseCounts;
 use super::outbox::{Delivery, OutboxStep};
 use super::outcome::HostCode;
+use super::principal::Principal;
 use super::quota::Quota;
 use super::settings::Settings;
 use super::table_editor;
@@ -47,7 +48,8 @@ pub struct Operation {
     /// The trace context, to follow the operation across nodes; usually empty. Guests do not see it.
     #[prost(bytes = "vec", tag = "15")]
     pub trace: Vec<u8>,
-    /// The user that sent it; empty if there is none.
+    /// The user that sent it; empty if there is none. From cluster version 9 on, it may also have the
+    /// roles and claims: [`input_user`](Operation::input_user) returns the name.
     #[prost(string, tag = "16")]
     pub user: String,
     /// The user's limits in the machine, if there are any. From [`ClusterVersion::BACKUPS`] on.
@@ -393,6 +395,17 @@ impl Operation {
     /// The user that the guest sees in its inputs. The end of a lease has none, because it may also expire;
     /// nor have timers and replies.
     pub fn input_user(&self) -> &str {
+        Principal::of(self.input_principal()).name
+    }
+
+    /// The owner of its session or idempotency key.
+    #[doc(hidden)]
+    pub fn account(&self) -> &str {
+        Principal::of(&self.user).account()
+    }
+
+    /// The user that the guest sees, with the roles and claims.
+    pub(super) fn input_principal(&self) -> &str {
         match table_editor::editor_of(&self.user) {
             _ if Handling::of(self).hides_user => "",
             Some(_) => table_editor::USER,

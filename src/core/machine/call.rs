@@ -20,7 +20,8 @@ use crate::machine::lease::{self, Lease, LeaseCounts};
 use crate::machine::outbox::Origin;
 use crate::machine::outcome::Context;
 use crate::machine::overlay::{Overlay, Write};
-use crate::machine::quota::{Owner, Owners, Quota};
+use crate::machine::principal::Principal;
+use crate::machine::quota::{Owned, Owner, Owners, Quota};
 use crate::machine::random::{RandomKey, SecretSeed};
 use crate::machine::settings::{Setting, Settings};
 use crate::machine::state_size;
@@ -137,6 +138,10 @@ struct Usage {
     over_lease_quota: bool,
     /// Whether a timer was set although the user's quota has no room for it.
     over_timer_quota: bool,
+    /// Whether an entry was made although a stranger's share of the outbox has no room for it.
+    over_outbox_share: bool,
+    /// Whether the guest has asked for the user, the roles or the claims.
+    has_asked_for_user: bool,
 }
 
 /// The state of one call into a guest: everything that the call may read and change.
@@ -162,8 +167,10 @@ pub struct CallState {
     /// The start of the leader's term, which can extend leases.
     term_began_ms: u64,
     history_first: Revision,
-    /// The user of the request; empty if there is none.
+    /// The text of the request's [`Principal`].
     user: String,
+    /// Separates the random bytes of a query from those of its user's other queries.
+    random_label: String,
     origin: Origin,
     owners: Owners,
     /// The cluster version whose rules apply to the batch.
@@ -194,6 +201,12 @@ impl CallState {
     pub fn with_user(mut self, user: &str) -> CallState {
         self.set_user(user);
         self
+    }
+
+    /// The same for a query whose answer other users may see, and which needs random bytes of its own.
+    #[doc(hidden)]
+    pub fn with_random_label(self, random_label: String) -> CallState {
+        CallState { random_label, ..self }
     }
 
     /// Sets the user of the next input; empty if there is none.
@@ -233,6 +246,7 @@ impl CallState {
             term_began_ms: applied_state.term_began.0,
             history_first: applied_state.history_first,
             user: String::new(),
+            random_label: String::new(),
             origin: Origin::Other,
             owners: Owners::default(),
             version: ClusterVersion::FIRST,
@@ -314,7 +328,11 @@ impl CallState {
         Ok(match self.purpose {
             Purpose::Apply if self.recorded_key.is_some() => self.recorded_key,
             Purpose::Apply => seed()?.map(|seed| seed.batch_key(index, time)),
-            Purpose::Query => seed()?.map(|seed| seed.query_key(index, &self.user)),
+            Purpose::Query => {
+                let separator = if self.random_label.is_empty() { "" } else { "\0" };
+                let reader = [self.principal().account(), self.random_label.as_str()].join(separator);
+                seed()?.map(|seed| seed.query_key(index, &reader))
+            }
             Purpose::Save | Purpose::Restore => None,
         })
     }
@@ -409,7 +427,9 @@ impl CallState {
     /// Whether the current call may set a timer. Over the user's quota, a stored machine may too, and the
     /// host undoes its input afterwards. So a guest that expects no failure does not crash.
     pub(super) fn admit_timer(&mut self) -> Result<bool, Fault> {
-        if self.version < ClusterVersion::DEFERRED_LIMITS || self.may_grant()? {
+        if self.version < ClusterVersion::DEFERRED_LIMITS
+            || self.owners.may_grant(&self.overlay, &self.user)?
+        {
             return Ok(true);
         }
         self.usage.over_lease_quota |= self.is_resident;
@@ -422,9 +442,33 @@ impl CallState {
         self.usage.over_timer_quota
     }
 
+    /// Like [`admit_timer`](Self::admit_timer), for a stranger's share of the outbox.
+    pub(super) fn admit_outbox_bytes(&mut self, bytes: u64) -> Result<bool, Fault> {
+        if self.is_within_share(self.outbox_bytes_max, |owned| owned.outbox_bytes + bytes)? {
+            return Ok(true);
+        }
+        self.usage.over_outbox_share = !self.is_resident;
+        Ok(!self.is_resident)
+    }
+
+    /// Whether the host must undo the current call, because it has added too much to the outbox.
+    pub(super) fn is_over_outbox_share(&self) -> bool {
+        self.usage.over_outbox_share
+    }
+
     /// Whether the user may have another lease.
     pub(super) fn may_grant(&self) -> Result<bool, Fault> {
-        self.owners.may_grant(&self.overlay, &self.user)
+        Ok(self.owners.may_grant(&self.overlay, &self.user)?
+            && self.is_within_share(self.leases_max, |owned| owned.granted + 1)?)
+    }
+
+    /// Whether that lease may be a session.
+    pub(super) fn may_open_session(&self, sessions_max: u64) -> Result<bool, Fault> {
+        self.is_within_share(sessions_max, |owned| owned.sessions + 1)
+    }
+
+    fn is_within_share(&self, limit: u64, wanted: impl Fn(Owned) -> u64) -> Result<bool, Fault> {
+        self.owners.is_within_share(&self.overlay, &self.user, limit, wanted)
     }
 
     /// Whether a grant of the current call failed because of the user's quota.
@@ -433,13 +477,13 @@ impl CallState {
     }
 
     /// Counts a new lease for the user.
-    pub(super) fn charge_lease(&mut self, id: u64) -> Result<(), Fault> {
-        self.owners.charge_lease(&mut self.overlay, &self.user, id)
+    pub(super) fn charge_lease(&mut self, id: u64, is_session: bool) -> Result<(), Fault> {
+        self.owners.charge_lease(&mut self.overlay, &self.user, id, is_session)
     }
 
     /// Removes a lease, also from its owner's count. Returns the keys that were attached.
     pub(super) fn remove_lease(&mut self, id: u64, lease: &Lease) -> Result<Vec<Vec<u8>>, Fault> {
-        self.owners.release_lease(&mut self.overlay, id)?;
+        self.owners.release_lease(&mut self.overlay, id, lease.is_session)?;
         lease::remove(&mut self.overlay, &mut self.leases, id, lease)
     }
 
@@ -581,7 +625,7 @@ impl CallState {
         }
         let lease = Lease { of_machine: true, ..Lease::granted(self.context.time, ttl_ms) };
         let id = lease::insert(&mut self.overlay, &mut self.leases, lease)?;
-        self.charge_lease(id)?;
+        self.charge_lease(id, false)?;
         Ok(Ok(id))
     }
 
@@ -664,11 +708,34 @@ impl CallState {
     }
 }
 
-/// The contract's interfaces `identity`, `log` and `snapshot-stream`.
+/// The contract's interfaces `identity`, `profile`, `log` and `snapshot-stream`.
 impl CallState {
     /// The user of the request, if there is one.
     pub fn user(&self) -> Option<&str> {
-        Some(self.user.as_str()).filter(|user| !user.is_empty())
+        Some(self.principal().name).filter(|user| !user.is_empty())
+    }
+
+    pub(super) fn principal(&self) -> Principal<'_> {
+        Principal::of(&self.user)
+    }
+
+    /// The text of the user, with the roles and claims.
+    #[doc(hidden)]
+    pub fn packed_user(&self) -> &str {
+        &self.user
+    }
+
+    /// The caller, for a guest that asks for the user, the roles or the claims.
+    #[doc(hidden)]
+    pub fn ask_for_user(&mut self) -> Principal<'_> {
+        self.usage.has_asked_for_user = true;
+        self.principal()
+    }
+
+    /// Whether the result of the current call may depend on its caller.
+    #[doc(hidden)]
+    pub fn was_user_asked(&self) -> bool {
+        self.usage.has_asked_for_user
     }
 
     /// Logs a diagnostic line.

@@ -80,7 +80,7 @@ impl BatchRun<'_> {
         let code = match &outcome {
             Outcome::Host(code @ (HostCode::Trapped | HostCode::Exhausted)) => *code,
             Outcome::Refused(refusal) if has_keys && self.version >= ClusterVersion::GUARDED_QUERIES => {
-                self.tally.crashes += 1;
+                self.count_crash();
                 self.note_reason(format!(
                     "the end of a lease with keys was refused with code {}: {:.200}",
                     refusal.code, refusal.message

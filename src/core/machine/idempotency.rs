@@ -32,7 +32,7 @@ use super::apply::{Abort, BatchRun, done};
 use super::batch::Operation;
 use super::outcome::{HostCode, Outcome, OutcomeAt, OutcomeRow};
 use super::overlay::Overlay;
-use super::quota::Quota;
+use super::principal::{CallerKind, Principal};
 use super::settings::{InForce, Settings};
 use super::view::{Span, Table, View};
 use crate::error::{Fault, REPAIR};
@@ -101,16 +101,18 @@ pub fn next_expiry_ms(view: &dyn View, settings: &Settings) -> Result<Option<u64
     Ok(queue.map(|queue| queue.oldest_ms.saturating_add(settings.in_force().idempotency_ttl_ms)))
 }
 
-/// The bytes of keys from which a user with this quota gets no further key.
-pub fn bytes_max(settings: &InForce, quota: Option<&Quota>) -> u64 {
-    settings.idempotency_bytes.min(quota.and_then(|quota| quota.state_bytes_max).unwrap_or(u64::MAX))
+/// The bytes of keys from which the user of an operation gets no further key.
+pub fn bytes_max(settings: &InForce, operation: &Operation) -> u64 {
+    let parts = if Principal::of(&operation.user).kind == CallerKind::EndUser { 10 } else { 1 };
+    let state_bytes_max = operation.quota.as_deref().and_then(|quota| quota.state_bytes_max);
+    settings.idempotency_bytes.div_ceil(parts).min(state_bytes_max.unwrap_or(u64::MAX))
 }
 
 /// The outcome that a view has for the key of an operation, whatever its command is.
 pub fn outcome_in(view: &dyn View, operation: &Operation) -> Result<Option<OutcomeAt>, Fault> {
     let key = IdempotencyKey::of(operation);
     for text in [key.text, key.other_spelling().as_str()] {
-        if let Some(row) = view.get(Table::Leases, &record_key(&id_of(&operation.user, text)))? {
+        if let Some(row) = view.get(Table::Leases, &record_key(&id_of(operation.account(), text)))? {
             let record: KeyRecord = decode(&*row)?;
             return record.outcome.outcome().map(Some).ok_or_else(damaged);
         }
@@ -121,7 +123,7 @@ pub fn outcome_in(view: &dyn View, operation: &Operation) -> Result<Option<Outco
 impl BatchRun<'_> {
     /// Applies a command with an idempotency key once, however often it is sent.
     pub(super) fn idempotent(&mut self, operation: &Operation, command: &[u8]) -> Result<OutcomeAt, Abort> {
-        let Operation { user, quota, .. } = operation;
+        let user = operation.account();
         // A leader may learn of the cluster's version after the node that added a fingerprint, so the key is
         // read in the same way in batches of all versions.
         let (key, is_stable) = (IdempotencyKey::of(operation), self.version >= ClusterVersion::STABLE_KEYS);
@@ -139,7 +141,7 @@ impl BatchRun<'_> {
             }
             return Ok(record.outcome.outcome().ok_or_else(damaged)?);
         }
-        if self.keys().bytes_of(user)? >= bytes_max(&self.settings.in_force(), quota.as_deref()) {
+        if self.keys().bytes_of(user)? >= bytes_max(&self.settings.in_force(), operation) {
             return Ok(self.here(Outcome::Host(HostCode::TooManyKeys)));
         }
         let outcome = self.operation(operation)?;

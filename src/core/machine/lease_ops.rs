@@ -35,9 +35,9 @@ impl BatchRun<'_> {
                 chosen
             }
         };
-        self.call_state().charge_lease(id)?;
+        self.call_state().charge_lease(id, is_session)?;
         if is_session {
-            let user = self.call_state().user().unwrap_or_default().to_owned();
+            let user = self.call_state().principal().account().to_owned();
             self.admit(id, &user)?;
         }
         Ok(granted(id))
@@ -63,7 +63,7 @@ impl BatchRun<'_> {
             return Ok(Outcome::Host(HostCode::LeaseInUse));
         }
         lease::insert_as(overlay, tally, grant.id, lease);
-        self.call_state().charge_lease(grant.id)?;
+        self.call_state().charge_lease(grant.id, false)?;
         Ok(granted(grant.id))
     }
 
@@ -86,7 +86,9 @@ impl BatchRun<'_> {
             Some(HostCode::TooManyLeases)
         } else if is_session && tally.sessions >= settings.sessions_max {
             Some(HostCode::TooManySessions)
-        } else if !self.call_state().may_grant()? {
+        } else if !self.call_state().may_grant()?
+            || is_session && !self.call_state().may_open_session(settings.sessions_max)?
+        {
             Some(HostCode::TooManyUserLeases)
         } else {
             None
@@ -168,6 +170,7 @@ impl BatchRun<'_> {
     }
 
     fn end(&mut self, id: u64, lease: &Lease) -> Result<(), Abort> {
+        self.blame_owner_of(id)?;
         let keys = self.call_state().remove_lease(id, lease)?;
         let input = Input::LeaseEnded { lease: id, keys: keys.clone() };
         let outcome = self.unattended_input(Source::LeaseEnd, input)?;

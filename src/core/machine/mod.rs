@@ -21,10 +21,11 @@
 //! - [`versions`]: the history of upgrades, the state before the last one, rollbacks and guards
 //! - `random`: the secret seed of random numbers; `isolation`: a fresh instance for every call
 //! - `indexing`: inputs that wait for an index; `table_editor`: the user of `statehouse table`
+//! - `principal`: the kind, name, roles and claims of a caller
 //! - [`guest`]: the interface to a running component; `wasm` implements it, tests have their own
 //! - [`view`]: the state that a batch starts from; `storage` implements it
 //! - [`call`]: everything that one call into a guest may do to the state, with its limits
-//! - [`outcome`]: the results that clients receive
+//! - [`outcome`]: the results that clients receive; `input_records`: each input with its cost, for operators
 
 pub mod apply;
 pub mod batch;
@@ -37,6 +38,7 @@ mod fork;
 pub mod guest;
 pub mod idempotency;
 pub mod indexing;
+pub mod input_records;
 pub mod isolation;
 pub mod lease;
 mod lease_ops;
@@ -44,6 +46,7 @@ pub mod outbox;
 pub mod outcome;
 pub mod overlay;
 pub mod plan;
+pub mod principal;
 pub mod quota;
 pub mod random;
 pub mod resident;

@@ -18,6 +18,9 @@
 //! From cluster version 9 on, an entry of the outbox has the `Owner` of the input that made it. A timer
 //! counts as a lease, and timers and replies are charged like their owner's commands. Those without an owner,
 //! and upgrades, leave the rows that they rewrite to their former owners.
+//!
+//! A stranger always has a quota, and owns under the name `Principal::payer`. Its leases, sessions and outbox
+//! entries are also limited to a share of the machine's settings.
 
 use std::collections::BTreeMap;
 
@@ -25,6 +28,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::overlay::{Overlay, RowChange};
+use super::principal::Principal;
 use super::view::Table;
 use crate::error::{Fault, REPAIR};
 
@@ -58,6 +62,14 @@ impl Owner {
         }
         add(overlay, self.user.as_bytes(), sign, |owned| &mut owned.leases)
     }
+
+    /// Counts the bytes that a stranger's entries of the outbox gain or lose.
+    pub(super) fn count_outbox_bytes(&self, overlay: &mut Overlay, bytes: i64) -> Result<(), Fault> {
+        if !Principal::of(&self.user).is_stranger() {
+            return Ok(());
+        }
+        add(overlay, self.user.as_bytes(), bytes, |owned| &mut owned.outbox_bytes)
+    }
 }
 
 /// The amount of leases and state that a user owns.
@@ -67,6 +79,13 @@ pub(super) struct Owned {
     pub leases: u64,
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
+    /// The leases without the timers. This and the following are counted only for strangers.
+    #[prost(uint64, tag = "3")]
+    pub granted: u64,
+    #[prost(uint64, tag = "4")]
+    pub sessions: u64,
+    #[prost(uint64, tag = "5")]
+    pub outbox_bytes: u64,
 }
 
 /// Records owners during one batch.
@@ -112,7 +131,7 @@ impl Owners {
 
     /// The user to whom an input of `user` is charged.
     fn payer<'a>(&'a self, user: &'a str) -> &'a str {
-        self.payer.as_deref().unwrap_or(user)
+        self.payer.as_deref().unwrap_or_else(|| Principal::of(user).payer)
     }
 
     /// Whether `user` may have another lease.
@@ -121,23 +140,46 @@ impl Owners {
         Ok(read(overlay, &user_key(self.payer(user).as_bytes()))?.leases < limit)
     }
 
+    /// Whether the `wanted` amount is within the share that `user` has of the machine's `limit`. All strangers
+    /// together leave a tenth to the cluster's users and the machine itself.
+    pub fn is_within_share(
+        &self,
+        overlay: &Overlay,
+        user: &str,
+        limit: u64,
+        wanted: impl Fn(Owned) -> u64,
+    ) -> Result<bool, Fault> {
+        let principal = Principal::of(self.payer(user));
+        if !principal.is_stranger() {
+            return Ok(true);
+        }
+        let (own, all) = (read(overlay, &user_key(principal.payer.as_bytes()))?, read(overlay, TOTAL_KEY)?);
+        Ok(wanted(own) <= principal.kind.share(limit) && wanted(all) <= limit - limit / 10)
+    }
+
     /// Counts a new lease for `user`, if the quota limits leases.
-    pub fn charge_lease(&self, overlay: &mut Overlay, user: &str, id: u64) -> Result<(), Fault> {
+    pub fn charge_lease(
+        &self,
+        overlay: &mut Overlay,
+        user: &str,
+        id: u64,
+        is_session: bool,
+    ) -> Result<(), Fault> {
         if self.quota.leases_max.is_none() {
             return Ok(());
         }
         let user = self.payer(user);
         overlay.put(Table::Leases, lease_key(id), Some(user.to_owned().into()));
-        add(overlay, user.as_bytes(), 1, |owned| &mut owned.leases)
+        count_lease(overlay, user, is_session, 1)
     }
 
     /// Stops counting a lease that has ended.
-    pub fn release_lease(&self, overlay: &mut Overlay, id: u64) -> Result<(), Fault> {
+    pub fn release_lease(&self, overlay: &mut Overlay, id: u64, is_session: bool) -> Result<(), Fault> {
         if self.has_leases
-            && let Some(owner) = overlay.get(Table::Leases, &lease_key(id))?
+            && let Some(owner) = lease_owner(overlay, id)?
         {
             overlay.put(Table::Leases, lease_key(id), None);
-            add(overlay, &owner, -1, |owned| &mut owned.leases)?;
+            count_lease(overlay, &owner, is_session, -1)?;
         }
         Ok(())
     }
@@ -166,6 +208,21 @@ impl Owners {
             _ => Ok(true),
         }
     }
+}
+
+/// The owner of a lease, if it has one.
+pub(super) fn lease_owner(overlay: &Overlay, id: u64) -> Result<Option<String>, Fault> {
+    let row = overlay.get(Table::Leases, &lease_key(id))?;
+    row.map(|row| String::from_utf8(row.into()).map_err(|_| damaged())).transpose()
+}
+
+/// Counts a lease that begins (1) or ends (-1).
+fn count_lease(overlay: &mut Overlay, owner: &str, is_session: bool, sign: i64) -> Result<(), Fault> {
+    if Principal::of(owner).is_stranger() {
+        add(overlay, owner.as_bytes(), sign, |owned| &mut owned.granted)?;
+        add(overlay, owner.as_bytes(), sign * i64::from(is_session), |owned| &mut owned.sessions)?;
+    }
+    add(overlay, owner.as_bytes(), sign, |owned| &mut owned.leases)
 }
 
 /// Updates the owners of the rows that changed since the savepoint. New values belong to `writer`. Returns

@@ -424,6 +424,7 @@ pub struct Reader {
     at: Option<ReaderAt>,
     /// The lines that the last query printed.
     log_lines: Vec<LogLine>,
+    was_user_asked: bool,
 }
 
 /// A reader's instance with its applied state.
@@ -438,7 +439,13 @@ struct ReaderAt {
 impl Reader {
     /// A reader whose instance is created when first needed.
     pub fn new(components: Box<dyn Components>) -> Reader {
-        Reader { resident: Resident::new(components), at: None, log_lines: Vec::new() }
+        Reader { resident: Resident::new(components), at: None, log_lines: Vec::new(), was_user_asked: false }
+    }
+
+    /// Whether the last query asked for its user, roles or claims.
+    #[doc(hidden)]
+    pub fn was_user_asked(&self) -> bool {
+        self.was_user_asked
     }
 
     /// Takes the lines that the last query printed.
@@ -499,6 +506,7 @@ impl Reader {
         let call_state = CallState::for_query(view.clone(), seen, &at.applied_state).with_user(user);
         let (mut call_state, ending) = at.instance.query(call_state, seen, request);
         self.log_lines = call_state.take_log_lines();
+        self.was_user_asked = call_state.was_user_asked();
         drop(call_state);
         let (applied_state, was_full) = (at.applied_state, at.instance.was_full());
         if matches!(ending, Ending::Answer(_) | Ending::Refused(_))

@@ -241,6 +241,11 @@ impl Call<'_> {
                 let user = self.call_state.user().unwrap_or("nobody").to_owned();
                 self.say(user);
             }
+            ("profile", []) => {
+                let principal = self.call_state.ask_for_user();
+                let profile = format!("{:?} {}", principal.roles(), principal.claims());
+                self.say(profile);
+            }
             ("keep-user", [key]) => {
                 let user = self.call_state.user().unwrap_or("nobody").to_owned();
                 self.call_state.set(key.as_bytes().to_vec(), user.into())?;

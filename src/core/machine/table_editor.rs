@@ -4,6 +4,8 @@
 
 use std::borrow::Cow;
 
+use super::principal::{CallerKind, Principal};
+
 /// The name that guest libraries require for `$put`, `$delete`, `$reindex` and `$get`.
 pub const USER: &str = "\u{1}tables";
 
@@ -22,6 +24,7 @@ pub fn shown(user: &str) -> Cow<'_, str> {
     match editor_of(user).or((user == USER).then_some("")) {
         Some("") => "(statehouse table)".into(),
         Some(editor) => format!("{editor} (statehouse table)").into(),
-        None => user.into(),
+        None if Principal::of(user).kind == CallerKind::Anonymous => "(anonymous)".into(),
+        None => Principal::of(user).name.into(),
     }
 }

@@ -14,6 +14,7 @@ use crate::id::ClusterVersion;
 use crate::machine::call::{CallError, CallState, LeaseFailure, LogLevel};
 use crate::machine::event::EventKind;
 use crate::machine::outbox::{Kind, Origin, Receipt, SendFailure, Status};
+use crate::machine::principal::Principal;
 use crate::machine::view::Direction;
 
 /// An interface that was added to the contract after the first release. Only the extended worlds import it.
@@ -42,12 +43,14 @@ pub const OPTIONAL_IMPORTS: &[OptionalImport] = &[
         ],
         since: ClusterVersion::MESSAGES,
     },
+    OptionalImport { name: "profile", functions: &["roles", "claims"], since: ClusterVersion::END_USERS },
 ];
 
 /// Links the imports that both worlds have.
 pub fn link_host(linker: &mut Linker<Data>) -> Result<()> {
     link_events(linker)?;
     link_identity(linker)?;
+    link_profile(linker)?;
     link_leases(linker)?;
     link_messages(linker)?;
     link_log(linker)
@@ -157,11 +160,31 @@ fn link_events(linker: &mut Linker<Data>) -> Result<()> {
 fn link_identity(linker: &mut Linker<Data>) -> Result<()> {
     let mut identity = linker.instance("statehouse:machine/identity@0.1.0")?;
     identity.func_wrap("user", |mut caller: Caller, ()| {
-        caller.data_mut().knows_user = true;
-        let user = caller.data_mut().call_state()?.user().map(str::to_owned);
+        let user = Some(principal(caller.data_mut())?.name.to_owned()).filter(|name| !name.is_empty());
         charge_call(&mut caller, user.as_ref().map_or(0, String::len))?;
         Ok((user,))
     })
+}
+
+fn link_profile(linker: &mut Linker<Data>) -> Result<()> {
+    let mut profile = linker.instance("statehouse:machine/profile@0.1.0")?;
+    profile.func_wrap("roles", |mut caller: Caller, ()| {
+        let roles = principal(caller.data_mut())?.roles();
+        charge_call(&mut caller, roles.iter().map(String::len).sum())?;
+        charge(&mut caller, roles.len() as u64 * ITEM_FUEL)?;
+        Ok((roles,))
+    })?;
+    profile.func_wrap("claims", |mut caller: Caller, ()| {
+        let claims = principal(caller.data_mut())?.claims().to_owned();
+        charge_call(&mut caller, claims.len())?;
+        Ok((claims,))
+    })
+}
+
+/// The sender of the call. From now on, the instance may remember it.
+fn principal(data: &mut Data) -> Result<Principal<'_>> {
+    data.knows_user = true;
+    Ok(data.call_state()?.ask_for_user())
 }
 
 fn link_leases(linker: &mut Linker<Data>) -> Result<()> {

@@ -47,7 +47,7 @@ struct Warm {
     began_ms: u64,
     /// Changes with a rollback, after which a guest's own counter may stand for another state.
     history_first: Revision,
-    /// The user that it has asked for; empty if there was none.
+    /// The user that it has asked for, with the roles and claims; empty if there was none.
     user: Option<String>,
     /// The permit to keep this instance warm. Without one, it is dropped after its query.
     place: Option<InstancePermit>,
@@ -125,7 +125,7 @@ impl QueryPool {
         let (call_state, ending) = warm.live.query(call_state, view, request, budget);
         warm.uses += 1;
         if warm.live.knows_user() {
-            warm.user.get_or_insert_with(|| call_state.user().unwrap_or_default().to_owned());
+            warm.user.get_or_insert_with(|| call_state.packed_user().to_owned());
         }
         let ending = match ending {
             Ending::Trapped(why) if warm.live.was_denied_memory() => {
@@ -150,7 +150,7 @@ impl QueryPool {
 
     /// Takes an idle instance that remembers nothing of another state or user, and drops the outdated ones.
     fn take(&self, call_state: &CallState, view: QueryView) -> Option<Warm> {
-        let user = call_state.user().unwrap_or_default();
+        let user = call_state.packed_user();
         let is_outdated = |warm: &mut Warm| {
             warm.index < view.index && !self.checks_caches
                 || warm.began_ms.abs_diff(view.time) > AGE_MS_MAX

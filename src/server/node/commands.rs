@@ -122,7 +122,7 @@ impl Commands {
         numbered.as_ref().map_or_else(|| check_key(key), check_sequence)?;
         let _inside = self.lifecycle.enter()?;
         let found = self.router.find_ready(machine).await?;
-        let (user, idempotency_key) = (requester.name().to_owned(), key.to_owned());
+        let (user, idempotency_key) = (requester.text().to_owned(), key.to_owned());
         let operation = Operation { numbered, user, idempotency_key, ..Operation::default() };
         let stored = self.router.stored_outcome(&found, operation).await?;
         Ok(stored.map(|OutcomeWithReason { applied, reason }| (applied, reason)))
@@ -191,13 +191,14 @@ impl Commands {
         self.context.metrics.queries.inc();
         self.context.inline_sync.interrupt();
         self.router.wait_consistent(&parts.replica, consistency).await?;
-        let (asked, now_ms) = ((requester.name(), &*request), self.context.clock.elapsed_ns() / 1_000_000);
+        let user = requester.principal(&self.catalog);
+        let (asked, now_ms) = ((&*user, &*request), self.context.clock.elapsed_ns() / 1_000_000);
         self.query_samples.offer(parts.replica.group, asked, now_ms);
         if let QueryExecutor::Stored(queries) = &parts.queries {
             let answered = {
                 let (state, short) = (parts.replica.read_state(), self.config.short_query_budget());
                 let answered = queries.query(&parts.replica, &state, &self.context, asked, short);
-                answered.inspect_err(|why| self.report_failure(&found, &state.applied, why))
+                answered.inspect_err(|why| self.report_failure(&found, &state.applied, &user, why))
             };
             if let Some(answered) = answered.map_err(|why| self.lifecycle.stop_after_fault(why))? {
                 self.context.fairness.note_light(&parts.replica, now_ms);
@@ -222,7 +223,7 @@ impl Commands {
         let _of_machine = own.acquire().await;
         let _of_node = self.router.long_queries.acquire().await;
         self.context.metrics.queries_long.inc();
-        let (context, requester) = (self.context.clone(), requester.clone());
+        let (context, user) = (self.context.clone(), requester.principal(&self.catalog).into_owned());
         let budget = self.config.query_budget();
         // All queries of a resident machine run here, also the light ones.
         let gives_way = machine.world == World::Stored
@@ -232,7 +233,7 @@ impl Commands {
         let (applied, queried) = (machine.serving()?.replica.read_state().applied, machine.clone());
         let run = move || {
             let parts = queried.serving()?;
-            let (context, request) = (&context, (requester.name(), &*request));
+            let (context, request) = (&context, (&*user, &*request));
             match &parts.queries {
                 QueryExecutor::Stored(queries) => {
                     queries.query_long(&parts.replica, context, request, budget)
@@ -248,7 +249,7 @@ impl Commands {
             Err(Error::Fault(_)) if self.context.is_interrupted() => {
                 Err(Error::Unavailable("the node is stopping; the query was not answered".into()))
             }
-            answered => answered.inspect_err(|why| self.report_failure(&machine, &applied, why)),
+            other => other.inspect_err(|why| self.report_failure(&machine, &applied, requester.text(), why)),
         }
     }
 
@@ -260,7 +261,7 @@ impl Commands {
         request: Bytes,
         consistency: Consistency,
     ) -> Result<QueryResponse, Error> {
-        let user = requester.name().to_owned();
+        let user = requester.principal(&self.catalog).into_owned();
         let query = Query { user, ..Query::new(&record.name, request, consistency) };
         self.router.ask_any(record, RpcMethod::Query(query)).await?.answered()
     }

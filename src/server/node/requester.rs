@@ -2,36 +2,118 @@
 
 use std::sync::Arc;
 
-use crate::machine::table_editor;
+use parking_lot::Mutex;
 
-/// The user that makes a request. Operations carry the name in the log, and machines can ask for it.
+use super::allowance::{Allowance, Stranger, SubscriptionPermit, UsageTable};
+use crate::error::Error;
+use crate::limit::Permit;
+use crate::machine::principal::{self, CallerKind, Principal};
+use crate::machine::quota::Quota;
+use crate::machine::table_editor;
+use crate::time::Clock;
+
+/// The user that makes a request. Operations carry it in the log, and machines can ask for it.
 #[derive(Clone)]
-pub(in crate::node) struct Requester(Option<Arc<str>>);
+pub(in crate::node) struct Requester {
+    /// A name, or a packed [`Principal`].
+    user: Option<Arc<str>>,
+    /// The limits of a stranger, at the node that its client talks to.
+    allowance: Option<Arc<(Allowance, Clock)>>,
+}
 
 impl Requester {
-    /// No user: the node itself, or a client that is not authenticated.
-    pub const NONE: &Requester = &Requester(None);
+    /// No user: the node itself, or a client of a cluster without users.
+    pub const NONE: &Requester = &Requester { user: None, allowance: None };
 
-    /// The user of this name. The reserved name of table editors is escaped, wherever it may come from.
+    /// The user of this name. Reserved names are escaped, wherever they may come from.
     pub fn user(name: Arc<str>) -> Requester {
-        let is_reserved = name.starts_with(table_editor::USER);
-        Requester(Some(if is_reserved { name.escape_default().to_string().into() } else { name }))
+        let is_reserved = name.starts_with(table_editor::USER) || name.starts_with(principal::MARK);
+        Requester::forwarded(if is_reserved { name.escape_default().to_string().into() } else { name })
+    }
+
+    /// The user of a request that another node has checked and counted.
+    pub fn forwarded(user: Arc<str>) -> Requester {
+        // A node of release 0.3.0 does not know that this name is reserved.
+        if user.starts_with(table_editor::USER) {
+            return Requester::user(user);
+        }
+        Requester { user: Some(user), allowance: None }
+    }
+
+    pub fn stranger(stranger: &Stranger<'_>, table: Arc<Mutex<UsageTable>>, clock: Clock) -> Requester {
+        let kind = if stranger.issuer.is_empty() { CallerKind::Anonymous } else { CallerKind::EndUser };
+        let name = stranger.name.replace(char::is_control, "\u{fffd}");
+        Requester {
+            user: Some(principal::pack(kind, &name, stranger.roles, stranger.claims).into()),
+            allowance: Some(Arc::new((Allowance::new(stranger, table), clock))),
+        }
     }
 
     /// The reserved user that writes rows on behalf of this one.
     pub fn as_table_editor(&self) -> Requester {
-        Requester(Some(table_editor::user_for(self.name()).into()))
+        Requester { user: Some(table_editor::user_for(self.name()).into()), allowance: None }
     }
 
     /// The user's name; empty if there is none.
     pub fn name(&self) -> &str {
-        self.0.as_deref().unwrap_or_default()
+        Principal::of(self.text()).name
+    }
+
+    /// The text of the user. It lacks the roles of a cluster's user, which `principal` looks up.
+    pub fn text(&self) -> &str {
+        self.user.as_deref().unwrap_or_default()
+    }
+}
+
+/// The limits of a stranger. For other requesters, these methods do nothing.
+impl Requester {
+    pub fn has_allowance(&self) -> bool {
+        self.allowance.is_some()
+    }
+
+    pub fn stranger_quota(&self) -> Option<Quota> {
+        self.allowance.as_deref().map(|(allowance, _)| allowance.quota())
+    }
+
+    pub fn count_command(&self) -> Result<(), Error> {
+        self.counted(Allowance::count_command).unwrap_or(Ok(()))
+    }
+
+    pub fn count_query(&self) -> Result<(), Error> {
+        self.counted(|allowance, now_ns| allowance.count_queries(1, now_ns)).unwrap_or(Ok(()))
+    }
+
+    /// Counts a stream with this many calls.
+    pub fn count_subscriptions(&self, calls: usize) -> Result<Option<SubscriptionPermit>, Error> {
+        self.counted(|allowance, now_ns| allowance.count_subscriptions(calls, now_ns)).transpose()
+    }
+
+    pub fn count_watch(&self) -> Result<Option<Permit>, Error> {
+        self.counted(Allowance::count_watch).transpose()
+    }
+
+    pub fn check_crashes(&self, machine: &str, call: &[u8]) -> Result<(), Error> {
+        self.counted(|allowance, now_ns| allowance.check_crashes(machine, call, now_ns)).unwrap_or(Ok(()))
+    }
+
+    pub fn count_crash(&self, machine: &str, call: &[u8]) {
+        self.counted(|allowance, now_ns| allowance.count_crash(machine, call, now_ns));
+    }
+
+    fn counted<T>(&self, count: impl FnOnce(&Allowance, u64) -> T) -> Option<T> {
+        self.allowance.as_deref().map(|(allowance, clock)| count(allowance, clock.elapsed_ns()))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_name_gives_a_requester_roles() {
+        let requester = Requester::user(principal::pack(CallerKind::Trusted, "ann", &["root"], "").into());
+        assert!(Principal::of(requester.text()).roles().is_empty() && requester.name() != "ann");
+    }
 
     #[test]
     fn no_name_makes_a_requester_the_table_editor() {

@@ -80,6 +80,7 @@ impl CallState {
         let used = self.outbox().summary()?.map_or(0, |summary| summary.bytes);
         if used + entry.bytes() > self.outbox_bytes_max()
             || entry.kind() == Kind::Timer && !self.admit_timer()?
+            || !self.admit_outbox_bytes(entry.bytes())?
         {
             return Ok(Err(SendFailure::OutboxFull));
         }

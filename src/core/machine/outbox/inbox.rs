@@ -7,6 +7,8 @@
 //! Each sender has one row in `Table::Leases`: `Oi`, its name, a zero, and the time of its outbox's first
 //! use. A machine that is deleted and created again is thus a new sender.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use prost::Message;
 
@@ -21,6 +23,7 @@ use crate::id::ClusterVersion;
 use crate::machine::apply::{Abort, BatchRun};
 use crate::machine::crashes::Source;
 use crate::machine::outcome::Outcome;
+use crate::machine::versions::Culprit;
 use crate::machine::view::{Table, View};
 
 pub(super) const INBOX: [u8; 2] = *b"Oi";
@@ -59,6 +62,10 @@ pub struct Delivery {
     #[prost(message, optional, tag = "7")]
     #[doc(hidden)]
     pub source: Option<LogPoint>,
+    /// The strangers that caused messages, by the ids of those: for the receiver's guard.
+    #[prost(btree_map = "uint64, fixed64", tag = "8")]
+    #[doc(hidden)]
+    pub culprits: BTreeMap<u64, u64>,
 }
 
 /// One message of a delivery.
@@ -142,6 +149,10 @@ impl Delivery {
                 break;
             }
             let wants_answer = entry.reply.is_some();
+            let culprit = entry.owner.as_ref().map_or(Culprit::TRUSTED, |owner| Culprit::of(&owner.user));
+            if culprit != Culprit::TRUSTED {
+                delivery.culprits.insert(entry.id, culprit.0);
+            }
             delivery.numbers.push(entry.number);
             delivery.messages.push(Envelope { id: entry.id, command: entry.payload, wants_answer });
         }
@@ -207,6 +218,7 @@ impl BatchRun<'_> {
         if delivery.is_denied {
             return Ok(delivery.denial(message.id));
         }
+        self.tally.culprit = delivery.culprits.get(&message.id).copied().map_or(Culprit::TRUSTED, Culprit);
         let origin = Origin::Machine(delivery.sender.clone());
         let receipt = self.command_from(Source::Message, origin, message.id, message.command.clone())?;
         Ok(match receipt.status() {

@@ -168,10 +168,11 @@ impl Outbox<'_> {
     }
 
     fn count_for_owner(&mut self, entry: &Entry, sign: i64) -> Result<(), Fault> {
-        match &entry.owner {
-            Some(owner) if entry.kind() == Kind::Timer => owner.count_timer(self.overlay, sign),
-            _ => Ok(()),
+        let Some(owner) = &entry.owner else { return Ok(()) };
+        if entry.kind() == Kind::Timer {
+            owner.count_timer(self.overlay, sign)?;
         }
+        owner.count_outbox_bytes(self.overlay, sign * entry.bytes() as i64)
     }
 }
 

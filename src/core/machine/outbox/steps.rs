@@ -17,6 +17,7 @@ use crate::machine::crashes::Source;
 use crate::machine::guest::Input;
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::quota::Owner;
+use crate::machine::table_editor::shown;
 
 /// The pause after the first failed attempt. Each further one doubles it.
 const PAUSE_MS_FIRST: u64 = 1_000;
@@ -212,7 +213,8 @@ impl BatchRun<'_> {
         self.charge_owner_of(entry);
         let receipt = self.command_from(source, origin, entry.id, entry.payload.clone())?;
         if entry.attempts == 0 && receipt.status() == Status::Failed && is_limit(&receipt.body) {
-            let owner = entry.owner.as_ref().map(|owner| format!(" of {}", owner.user)).unwrap_or_default();
+            let owner =
+                entry.owner.as_ref().map(|owner| format!(" of {}", shown(&owner.user))).unwrap_or_default();
             self.note_warning(format!(
                 "the {} {}{owner} is blocked: {receipt}",
                 entry.kind().name(),

@@ -37,7 +37,9 @@ impl BatchRun<'_> {
     /// because its task was renamed or has other parameters.
     pub(super) fn count_lost_task(&mut self, entry: &Entry, receipt: &Receipt) {
         let is_lost = receipt.code == UNDECODABLE && entry.payload.starts_with(b"{\"");
-        self.tally.crashes += u32::from(is_lost && self.version >= ClusterVersion::DEFERRED_LIMITS);
+        if is_lost && self.version >= ClusterVersion::DEFERRED_LIMITS {
+            self.count_crash();
+        }
     }
 
     /// Counts and logs the tick that has just ended with `receipt`. Returns the timer's new record.
@@ -54,7 +56,9 @@ impl BatchRun<'_> {
         let last = timer.ticks.unwrap_or_default();
         let is_regression = if last.module == module { last.is_regression } else { timer.reason.is_empty() };
         // A guard must not blame a module for a timer that was refused before, or is only now and then.
-        self.tally.crashes += u32::from(is_regression);
+        if is_regression {
+            self.count_crash();
+        }
         let refusals = last.refusals.saturating_add(1);
         if refusals.is_power_of_two() {
             let id = timer.id;

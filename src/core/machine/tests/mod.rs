@@ -57,6 +57,9 @@ scripts! {
     upgrades
     resident_upgrades
     users
+    profiles
+    stranger_guards
+    stranger_shares
     state_size
     quota_leases
     quota_state

@@ -8,9 +8,10 @@ use prost::Message;
 use super::outbox_script::entries;
 use super::properties::Stored;
 use super::script::operation;
-use crate::machine::batch::Batch;
+use crate::machine::batch::{Act, Batch};
 use crate::machine::outbox::{self, Delivery, Entry, Kind, Lane, Summary};
 use crate::machine::quota::Owned;
+use crate::machine::versions::Safeguards;
 use crate::machine::view::{MemoryView, Table, View};
 
 /// The command of a timer or reply.
@@ -107,6 +108,32 @@ proptest! {
             }
         }
     }
+
+    #[test]
+    fn a_stranger_is_charged_exactly_the_bytes_of_its_entries(batches in batches()) {
+        let (mut machine, mut time_ms) = (Stored::created(), 1_000);
+        for (seconds, lines) in batches {
+            time_ms += seconds * 1_000;
+            let lines = Vec::from_iter(lines.iter().map(|line| line.replace("ann", "~shop:eve")));
+            machine.apply(&Batch { version: 9, ..batch(time_ms, &lines) });
+            let all = [false, true].into_iter().flat_map(|is_failed| entries(&machine.view, is_failed));
+            let bytes: u64 = all.filter(|entry| entry.owner.is_some()).map(|entry| entry.bytes()).sum();
+            let owned = machine.view.get(Table::Leases, b"u\x02eshop:eve").unwrap().unwrap_or_default();
+            prop_assert_eq!(Owned::decode(&owned[..]).unwrap().outbox_bytes, bytes);
+        }
+    }
+}
+
+#[test]
+fn the_messages_of_one_end_user_count_once_for_the_receivers_guard() {
+    let (mut sender, mut receiver) = (Stored::created(), Stored::created());
+    let lines = ["~shop:eve", "~", "ann"].map(|user| format!("!as {user} 9 -: send x trap; send x trap"));
+    sender.apply(&Batch { version: 9, ..batch(1_000, &lines) });
+    let queued = outbox::due(&sender.view, &Lane::Machine("x".into()), (0, u64::MAX), 9).unwrap();
+    let operations = vec![Act::Deliver(Delivery::read(&sender.view, "me", &queued).unwrap()).into()];
+    receiver.apply(&Batch { version: 9, ..batch(1_000, &["!safe-upgrade 8 0 5000 9: answer"]) });
+    receiver.apply(&Batch { version: 9, time_ms: 1_000, operations, ..Batch::default() });
+    assert_eq!(Safeguards::read(&receiver.view).unwrap().guard_at(1_000).unwrap().crashes, 1 + 2);
 }
 
 #[test]

@@ -271,7 +271,8 @@ proptest! {
             prop_assert!(owned("ubob").leases <= 3 && owned("ubob").bytes <= 16 + 2);
             prop_assert_eq!(owned("uroot"), Owned::default());
             // If all users have a quota, everything has an owner.
-            let everything = Owned { leases: machine.applied_state.leases.live, bytes: machine.size() };
+            let (leases, bytes) = (machine.applied_state.leases.live, machine.size());
+            let everything = Owned { leases, bytes, ..Owned::default() };
             prop_assert!(users == USERS.len() || owned("t") == everything);
         }
     }

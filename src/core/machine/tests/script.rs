@@ -39,6 +39,7 @@ use crate::machine::guest::{Ending, Guest, QueryView};
 use crate::machine::idempotency::{KeyQueue, KeyRecord, QueueEntry};
 use crate::machine::lease::{Lease, LeaseCounts};
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt, OutcomeRow};
+use crate::machine::principal::{self, CallerKind};
 use crate::machine::quota::{Owned, Quota};
 use crate::machine::resident::{Halt, History, Reader, Resident, Saved, Sink};
 use crate::machine::scripted_guest::{ABSENT, Memory, ScriptedGuest, short, text_of};
@@ -51,7 +52,7 @@ use crate::machine::view::{MemoryView, Table};
 /// Runs the script at `path` and compares its output. With `UPDATE` in the environment, rewrites it instead.
 pub fn check(path: &Path) {
     let text = std::fs::read_to_string(path).expect("the script is readable text");
-    let actual = run(&text);
+    let actual = run(&text).replace("\u{2}e", "~").replace("\u{2}a", "~");
     if actual == text {
         return;
     }
@@ -430,12 +431,21 @@ pub(super) fn operation(text: &str) -> Operation {
 }
 
 /// Adds a user to an operation: a name, perhaps followed by the limits on leases and state; `-` is no limit.
+/// `~NAME` is an end user, `~` an anonymous caller, and `NAME/ROLE,ROLE/CLAIMS` adds a profile.
 pub(super) fn sent_by(user: &str, operation: Operation) -> Operation {
     let (name, limits) = user.split_once(' ').unwrap_or((user, ""));
     let quota = limits.split_once(' ').map(|(leases, bytes)| {
         Box::new(Quota { leases_max: leases.parse().ok(), state_bytes_max: bytes.parse().ok() })
     });
-    Operation { user: name.to_owned(), quota, ..operation }
+    let mut parts = name.splitn(3, '/');
+    let [name, roles, claims] = [(); 3].map(|()| parts.next().unwrap_or_default());
+    let (kind, name) = match name.strip_prefix('~') {
+        Some("") => (CallerKind::Anonymous, ""),
+        Some(name) => (CallerKind::EndUser, name),
+        None => (CallerKind::Trusted, name),
+    };
+    let user = principal::pack(kind, name, &Vec::from_iter(roles.split_terminator(',')), claims);
+    Operation { user, quota, ..operation }
 }
 
 /// The limits on leases, sessions, a session's window and the state; `-` keeps one.
@@ -637,9 +647,11 @@ fn lease_text(key: &[u8], value: Option<&[u8]>) -> String {
         (b'g', _) => format!("owner of lease {}{}", number(1), owner()),
         (b'r', _) => format!("owner of row {}{}", text_of(&key[1..]), owner()),
         (b't' | b'u', _) => {
-            let Owned { leases, bytes } = decode(value.unwrap_or_default());
+            let Owned { leases, bytes, granted, sessions, outbox_bytes } = decode(value.unwrap_or_default());
+            let shares = format!(" granted {granted} sessions {sessions} outbox {outbox_bytes}");
+            let shares = if granted + outbox_bytes > 0 { shares.as_str() } else { "" };
             let user = if key == b"t" { "all users".to_owned() } else { text_of(&key[1..]) };
-            format!("owned by {user}: leases {leases} bytes {bytes}{gone}")
+            format!("owned by {user}: leases {leases} bytes {bytes}{shares}{gone}")
         }
         _ => panic!("a row of leases that no script knows: {key:?}"),
     }

@@ -8,10 +8,12 @@
 //! | `!checked-upgrade MODULE PRESENT TRIPWIRE: ACTIONS` | an upgrade with conditions |
 //! | `!edit ACTIONS` | a command of `statehouse table` |
 //! | `!confirm`, `!continue`, `!crashed-queries INDEX COUNT` | the other steps |
+//! | `!crashed-queries INDEX: USERS` | a crashed query of each user |
 //! | `!create-seeded BYTE: ACTIONS`, `!seed BYTE`, `!isolate 1` | the secret seed; isolation |
 
 use prost::Message;
 
+use super::script::sent_by;
 use crate::id::Digest;
 use crate::machine::batch::{Act, Operation, Upgrade};
 use crate::machine::outcome::Outcome;
@@ -58,8 +60,18 @@ pub(super) fn operation(name: &str, rest: &str) -> Option<Operation> {
         }
         ("!seed", &[byte]) => VersionAct::Seed(module(byte)).into(),
         ("!isolate", &[flag]) => VersionAct::Isolate(flag == 1).into(),
-        ("!crashed-queries", &[last_index, count]) => {
-            VersionAct::CrashedQueries(CrashedQueries { last_index, count: count as u32 }).into()
+        ("!crashed-queries", &[last_index, count]) => VersionAct::CrashedQueries(CrashedQueries {
+            last_index,
+            count: count as u32,
+            culprits: Vec::new(),
+        })
+        .into(),
+        ("!crashed-queries", &[last_index]) => {
+            let mut report = CrashedQueries { last_index, ..CrashedQueries::default() };
+            for user in actions.split(' ') {
+                report.include(CrashedQueries::of(last_index, &sent_by(user, Operation::default()).user));
+            }
+            VersionAct::CrashedQueries(report).into()
         }
         ("!confirm", []) => VersionAct::Confirm(()).into(),
         ("!continue", []) => VersionAct::Continue(()).into(),

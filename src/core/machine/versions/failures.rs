@@ -3,6 +3,7 @@
 
 use prost::Message;
 
+use super::culprits::{CULPRITS_MAX, Culprit};
 use super::history::History;
 use crate::error::Fault;
 use crate::id::ClusterVersion;
@@ -15,13 +16,42 @@ use crate::machine::view::{Table, View};
 pub const PROGRESS_KEYS: [&[u8]; 2] = [b"\0migrations", b"\0$migrations"];
 
 /// A replica's report that queries have crashed.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, PartialEq, Eq, Message)]
 pub struct CrashedQueries {
     /// The index of the change to the module that crashed. A report counts only until the next change.
     #[prost(uint64, tag = "1")]
     pub last_index: u64,
+    /// The crashes of callers that are no strangers.
     #[prost(uint32, tag = "2")]
     pub count: u32,
+    /// The end users whose queries have crashed.
+    #[prost(fixed64, repeated, tag = "3")]
+    pub culprits: Vec<u64>,
+}
+
+impl CrashedQueries {
+    /// The report of one crash.
+    pub fn of(last_index: u64, user: &str) -> CrashedQueries {
+        let (count, culprits) = match Culprit::of(user) {
+            Culprit::TRUSTED => (1, Vec::new()),
+            Culprit::ANONYMOUS => (0, Vec::new()),
+            Culprit(id) => (0, vec![id]),
+        };
+        CrashedQueries { last_index, count, culprits }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.count == 0 && self.culprits.is_empty()
+    }
+
+    /// Adds a report about the same module.
+    pub fn include(&mut self, other: CrashedQueries) {
+        self.count = self.count.saturating_add(other.count);
+        self.culprits.extend(other.culprits);
+        self.culprits.sort_unstable();
+        self.culprits.dedup();
+        self.culprits.truncate(CULPRITS_MAX);
+    }
 }
 
 impl BatchRun<'_> {
@@ -31,7 +61,8 @@ impl BatchRun<'_> {
             return Ok(Outcome::Host(HostCode::Invalid));
         }
         if History::of_batch(self.host_rows().0)?.last_index() == crashed.last_index {
-            self.add_to_guard(crashed.count);
+            let new = crashed.culprits.iter().filter(|id| self.safeguards.admit_crash(Culprit(**id))).count();
+            self.add_to_guard(crashed.count.saturating_add(new as u32));
         }
         Ok(done())
     }

@@ -21,10 +21,11 @@
 //! - `undo`: the undo rows; `memory`: the kept state of a resident guest
 //! - `upgrade`: sets up the safeguards, and recognizes a repeated upgrade
 //! - `effects`: counts the outbox entries and idempotency keys that a rollback affects
-//! - `failures`: has the guard count crashed queries and unconverted rows
+//! - `failures`: has the guard count crashed queries and unconverted rows; `culprits`: each end user once
 //! - `tripwire`: notices the writes that outdate a check of the data
 //! - `steps`: the operations
 
+mod culprits;
 mod effects;
 mod failures;
 mod history;
@@ -37,6 +38,7 @@ mod upgrade;
 
 use prost::Message;
 
+pub use self::culprits::Culprit;
 pub use self::effects::Effects;
 pub use self::failures::{CrashedQueries, PROGRESS_KEYS, progress_row, unconverted_rows};
 pub use self::history::{CHANGES_MAX, Cause, History};

@@ -114,6 +114,9 @@ pub struct Safeguards {
     /// Set while the data is checked for the next change of the module.
     #[prost(message, optional, tag = "13")]
     pub(in crate::machine) tripwire: Option<Tripwire>,
+    /// The end users whose crashes the guard has seen.
+    #[prost(fixed64, repeated, tag = "14")]
+    pub(super) culprits: Vec<u64>,
 }
 
 impl Safeguards {

@@ -2,6 +2,7 @@
 
 use prost::Message;
 
+use super::culprits::Culprit;
 use super::effects::Effects;
 use super::failures::CrashedQueries;
 use super::history::{Cause, History, ModuleChange, digest};
@@ -113,6 +114,8 @@ impl Rollback {
 pub(in crate::machine) struct Tally {
     pub commands: u64,
     pub crashes: u32,
+    /// The cause of the current input, while there is a guard.
+    pub culprit: Culprit,
 }
 
 impl BatchRun<'_> {
@@ -240,6 +243,9 @@ impl BatchRun<'_> {
         // The crash of a migration is not one of the guarded module.
         if let Some(guard) = safeguards.guard.as_mut().filter(|_| !is_switch) {
             guard.crashes = guard.crashes.saturating_add(tally.crashes);
+        }
+        if safeguards.guard.is_none() {
+            safeguards.culprits.clear();
         }
         if let Some(kept) = &mut safeguards.kept {
             kept.commands += tally.commands;

@@ -127,6 +127,7 @@ impl BatchRun<'_> {
     /// Starts the guard that an upgrade asks for, unless one has fired and waits for its rollback.
     fn start_guard(&mut self, upgrade: &Upgrade) {
         if upgrade.guard_ms > 0 && !self.safeguards.has_guard_fired() {
+            self.safeguards.culprits.clear();
             self.safeguards.guard = Some(Guard {
                 until_ms: self.time_ms.saturating_add(upgrade.guard_ms),
                 crashes_max: upgrade.guard_crashes.max(1),

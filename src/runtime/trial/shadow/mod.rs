@@ -435,7 +435,7 @@ impl Instance for Recorder<Box<dyn Instance>> {
         {
             let record = InputRecord {
                 context,
-                user: call_state.user().unwrap_or_default().to_owned(),
+                user: call_state.packed_user().to_owned(),
                 origin: call_state.origin().clone(),
                 input: input.clone(),
                 writes: if matches!(outcome, Outcome::Ok(_)) { call_state.written() } else { Vec::new() },

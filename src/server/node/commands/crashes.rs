@@ -24,7 +24,7 @@ const REPORT_PAUSE: Duration = Duration::from_millis(100);
 
 impl Commands {
     /// Reports the error of a query if it is a crash. The query has read `applied`, or a later state.
-    pub(super) fn report_failure(&self, machine: &Machine, applied: &AppliedState, error: &Error) {
+    pub fn report_failure(&self, machine: &Machine, applied: &AppliedState, user: &str, error: &Error) {
         let (Error::Guest(why), Some(replica), Some(module)) = (error, machine.replica(), applied.module)
         else {
             return;
@@ -48,7 +48,7 @@ impl Commands {
         if self.catalog.load().version() >= ClusterVersion::GUARDED_QUERIES
             && let Some(last_index) =
                 guarded_upgrade(replica, &clock).filter(|at| Index(*at) <= applied.index)
-            && replica.query_crashes.queue(CrashedQueries { last_index, count: 1 })
+            && replica.query_crashes.queue(CrashedQueries::of(last_index, user))
         {
             drop(self.lifecycle.spawn(report_to_guard(self.router.clone(), replica.clone(), clock)));
         }
@@ -71,7 +71,8 @@ async fn report_to_guard(router: Arc<Router>, replica: Arc<Replica>, clock: Cloc
         if replica.halted().is_some() || guarded_upgrade(&replica, &clock) != Some(crashed.last_index) {
             continue;
         }
-        match router.propose(Requester::NONE, group, VersionAct::CrashedQueries(crashed).into()).await {
+        match router.propose(Requester::NONE, group, VersionAct::CrashedQueries(crashed.clone()).into()).await
+        {
             Ok(_) => {}
             // After these errors the report is certainly not in the log.
             Err(Error::Unavailable(_) | Error::Overloaded(_) | Error::NotLeader { .. }) => {

@@ -53,6 +53,9 @@ impl Node {
         key: &str,
         trace: Option<TraceContext>,
     ) -> Result<(Applied, Option<String>), Error> {
+        if self.requester.has_allowance() {
+            return self.apply_counted(machine, command, (None, Some(key)), trace).await;
+        }
         let fingerprint = self.parts.modules.fingerprint(machine, &command).await?;
         let key = IdempotencyKey { text: key, fingerprint };
         self.parts.commands.apply_idempotent(&self.requester, machine, command, key, trace).await
@@ -65,6 +68,7 @@ impl Node {
         numbered: Option<SequenceInfo>,
         key: &str,
     ) -> Result<Option<(Applied, Option<String>)>, Error> {
+        self.requester.count_query()?;
         self.parts.commands.stored_outcome(&self.requester, machine, (numbered, key)).await
     }
 
@@ -90,6 +94,9 @@ impl Node {
         request: Bytes,
         consistency: Consistency,
     ) -> Result<QueryResponse, Error> {
+        if self.requester.has_allowance() {
+            return self.query_counted(machine, request, consistency).await;
+        }
         self.parts.commands.query(&self.requester, machine, request, consistency).await
     }
 
@@ -150,6 +157,7 @@ impl Node {
     /// `Invalid` for a time to live out of range; `LimitReached`; otherwise see [`apply`](Node::apply). After
     /// `Unknown`, there may be an unused session until it expires.
     pub async fn open_session(&self, machine: &str, ttl: Duration) -> Result<Opened, Error> {
+        self.requester.count_command()?;
         self.parts.leases.open_session(&self.requester, machine, ttl).await
     }
 
@@ -175,6 +183,7 @@ impl Node {
     /// `NotFound` if it has ended already, or is a lease but no session; otherwise see
     /// [`apply`](Node::apply).
     pub async fn close_session(&self, machine: &str, session: u64) -> Result<(), Error> {
+        self.requester.count_query()?;
         self.parts.leases.close_session(&self.requester, machine, session).await
     }
 
@@ -206,6 +215,9 @@ impl Node {
         numbered: Option<SequenceInfo>,
         trace: Option<TraceContext>,
     ) -> Result<(Applied, Option<String>), Error> {
+        if self.requester.has_allowance() {
+            return self.apply_counted(machine, command, (numbered, None), trace).await;
+        }
         self.parts.commands.send_command(&self.requester, machine, command, (numbered, ""), trace).await
     }
 

@@ -37,6 +37,7 @@ impl Node {
     /// `TooLarge` for more than 100,000 leases, and those of [`apply`](Node::apply). Renewing twice
     /// does no harm.
     pub async fn renew_leases(&self, machine: &str, leases: &[u64]) -> Result<Vec<u64>, Error> {
+        self.requester.count_query()?;
         self.parts.leases.renew_leases(&self.requester, machine, leases).await
     }
 

@@ -40,7 +40,7 @@ impl CommandId {
         operation.is_deduplicated().then(|| CommandId {
             group,
             index,
-            user: operation.user.clone(),
+            user: operation.account().to_owned(),
             numbered: operation.numbered.map(|numbered| (numbered.session, numbered.number)),
             key: key.other_spelling().min(key.text.to_owned()),
         })

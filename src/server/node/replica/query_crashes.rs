@@ -57,7 +57,7 @@ impl QueryCrashes {
         let mut record = self.0.lock();
         let record = record.get_or_insert_default();
         if crashed.last_index == record.unreported.last_index {
-            record.unreported.count = record.unreported.count.saturating_add(crashed.count);
+            record.unreported.include(crashed);
         } else if crashed.last_index > record.unreported.last_index {
             record.unreported = crashed;
         }
@@ -68,8 +68,8 @@ impl QueryCrashes {
     pub fn take_queued(&self) -> Option<CrashedQueries> {
         let mut record = self.0.lock();
         let record = record.as_mut()?;
-        record.has_reporter = record.unreported.count > 0;
-        Some(std::mem::take(&mut record.unreported)).filter(|crashed| crashed.count > 0)
+        record.has_reporter = !record.unreported.is_empty();
+        Some(std::mem::take(&mut record.unreported)).filter(|crashed| !crashed.is_empty())
     }
 }
 
@@ -88,9 +88,12 @@ mod tests {
     #[test]
     fn one_task_at_a_time_reports_the_crashes_of_the_latest_module() {
         let crashes = QueryCrashes::default();
-        let queue = |last_index| crashes.queue(CrashedQueries { last_index, count: 1 });
+        let queue = |last_index| crashes.queue(CrashedQueries::of(last_index, ""));
         assert_eq!([4, 9, 4, 9].map(queue), [true, false, false, false]);
-        assert_eq!(crashes.take_queued(), Some(CrashedQueries { last_index: 9, count: 2 }));
+        assert_eq!(
+            crashes.take_queued(),
+            Some(CrashedQueries { last_index: 9, count: 2, culprits: Vec::new() })
+        );
         assert_eq!(crashes.take_queued(), None);
         assert!(queue(9));
     }

@@ -4,16 +4,19 @@
 //! the limit, and says what to do.
 
 use super::Router;
+use crate::access::StrangerLimit;
 use crate::error::Error;
 use crate::id::GroupId;
 use crate::machine::batch::{Operation, SequenceInfo};
 use crate::machine::idempotency;
 use crate::machine::idempotency::key::IdempotencyKey;
 use crate::machine::outcome::{HostCode, Outcome};
+use crate::machine::principal::Principal;
 use crate::machine::quota::Quota;
 use crate::machine::settings::InForce;
 use crate::machine::{table_editor, versions};
 use crate::messages::Applied;
+use crate::node::allowance::{described, raising_command};
 
 impl Router {
     /// Turns the host's codes about sessions, keys and limits into errors that name the machine's present
@@ -37,7 +40,8 @@ impl Router {
             .as_deref()
             .map(|quota| (table_editor::shown(&operation.user).into_owned(), *quota));
         let error = session_error(*code, name, operation.numbered.as_ref(), &limits)
-            .or_else(|| key_error(*code, name, operation, &limits));
+            .or_else(|| key_error(*code, name, operation, &limits))
+            .or_else(|| over_share(*code, name, operation, &limits));
         match error.or_else(|| over_quota(*code, name, charged)) {
             Some(error) => Err(error),
             None => Ok(applied),
@@ -104,10 +108,14 @@ fn key_error(code: HostCode, machine: &str, operation: &Operation, limits: &InFo
         ))),
         HostCode::TooManyKeys => {
             let owner = if user.is_empty() { String::new() } else { format!(" of the user {user:?}") };
-            let limit = idempotency::bytes_max(limits, quota.as_deref());
-            let raise = match limit < limits.idempotency_bytes {
-                true => "raise the limit with `statehouse user limit --state-bytes`",
-                false => "raise its setting `idempotency_bytes`",
+            let limit = idempotency::bytes_max(limits, operation);
+            let principal = Principal::of(&operation.user);
+            let raise = match quota.as_deref().is_some_and(|quota| quota.state_bytes_max == Some(limit)) {
+                true if principal.is_stranger() => {
+                    format!("run `{}`", raising_command(principal.issuer(), StrangerLimit::STATE_BYTES.name))
+                }
+                true => "raise the limit with `statehouse user limit --state-bytes`".into(),
+                false => "raise its setting `idempotency_bytes`".into(),
             };
             Some(Error::LimitReached(format!(
                 "the idempotency keys{owner} and their answers have reached the limit of {limit} bytes in \
@@ -117,6 +125,37 @@ fn key_error(code: HostCode, machine: &str, operation: &Operation, limits: &InFo
         }
         _ => None,
     }
+}
+
+/// Returns the error for a code about a stranger's limits, `None` for other codes and callers.
+fn over_share(code: HostCode, machine: &str, operation: &Operation, limits: &InForce) -> Option<Error> {
+    let principal = Principal::of(&operation.user);
+    let quota = operation.quota.as_deref().filter(|_| principal.is_stranger())?;
+    let share = |limit, unit: &str, setting: &str| {
+        format!("{} {unit} (a share of the setting `{setting}`)", principal.kind.share(limit))
+    };
+    let own = |max: Option<u64>, unit: &str, limit: StrangerLimit| {
+        let command = raising_command(principal.issuer(), limit.name);
+        max.filter(|max| *max < u64::MAX).map(|max| format!("{max} {unit} (`{command}`)"))
+    };
+    let reached = match code {
+        HostCode::TooManyUserLeases => vec![
+            own(quota.leases_max, "leases, sessions and timers", StrangerLimit::LEASES),
+            Some(share(limits.sessions_max, "sessions", "sessions_max")),
+            Some(share(limits.leases_max, "leases", "leases_max")),
+        ],
+        HostCode::UserStateFull => vec![
+            own(quota.state_bytes_max, "bytes of state", StrangerLimit::STATE_BYTES),
+            Some(share(limits.outbox_bytes, "bytes of timers, messages and webhooks", "outbox_bytes")),
+        ],
+        _ => return None,
+    };
+    Some(Error::LimitReached(format!(
+        "the request was not applied, because {} may have in {machine:?} at most {}. All end users and \
+         anonymous callers together have nine tenths of each setting. Free some, or raise the limit",
+        described(principal.name),
+        Vec::from_iter(reached.into_iter().flatten()).join("; ")
+    )))
 }
 
 /// Returns the error for a code about a user's quota, `None` for other codes.

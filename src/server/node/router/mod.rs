@@ -13,6 +13,7 @@
 //! - `readiness`: asks replicas whether they can serve, and transfers leaderships to them
 //! - `module_switch`: keeps the module of an upgrade from being deleted
 //! - `stored_outcome`: reads the outcome of a sequence number or an idempotency key
+//! - `principals`: adds a user's roles and quota to a request
 //! - `stream_order`: keeps the order of a stream's commands
 //! - `accounts`: reads and compares the accounts that machines keep of their messages
 //! - `host_codes`, `compiling`: the errors that clients get
@@ -26,6 +27,7 @@ mod groups;
 mod handover_check;
 mod host_codes;
 mod module_switch;
+mod principals;
 mod readiness;
 mod stored_outcome;
 pub(super) mod stream_order;
@@ -53,7 +55,6 @@ use crate::catalog::MachineRecord;
 use crate::error::{Error, RATE_UNIT};
 use crate::id::{GroupId, NodeId};
 use crate::machine::batch::{Act, Operation};
-use crate::machine::table_editor;
 use crate::messages::Applied;
 use crate::net::RpcError;
 use crate::raft::Role;
@@ -156,15 +157,6 @@ impl Router {
             Some(doubt) => ended.map_err(|why| in_doubt(why, &doubt)),
             None => ended,
         }
-    }
-
-    /// Adds the requester to an operation, with the user's quota. The catalog has no quotas.
-    pub fn with_user(&self, requester: &Requester, group: GroupId, operation: Operation) -> Operation {
-        let user = requester.name();
-        let is_charged = !user.is_empty() && group != GroupId::CATALOG && operation.is_charged();
-        let payer = table_editor::editor_of(user).unwrap_or(user);
-        let quota = if is_charged { self.catalog.quota_of(payer).map(Box::new) } else { None };
-        Operation { user: user.to_owned(), quota, ..operation }
     }
 
     /// Tries until the outcome is known or the time is up. `doubt` is set if the outcome of an attempt is

@@ -68,7 +68,7 @@ fn outcome_in(read_state: &ReadState, operation: &Operation) -> Result<Option<Ou
         return Ok(Some(rejected(HostCode::RollingBack)));
     }
     let Some(numbered) = &operation.numbered else { return idempotency::outcome_in(view, operation) };
-    Ok(match session::decision_in(view, numbered, &operation.user)? {
+    Ok(match session::decision_in(view, numbered, operation.account())? {
         DedupDecision::Apply => None,
         DedupDecision::Again(first) => Some(first),
         DedupDecision::Refuse(code) => Some(rejected(code)),

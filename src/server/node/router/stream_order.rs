@@ -125,6 +125,12 @@ impl Drop for OrderTicket {
     }
 }
 
+/// Lets a command whose client has left wait for its outcome, but not be sent from now on.
+pub(in crate::node) fn abandoned<F: Future>(command: F) -> impl Future<Output = F::Output> {
+    let queue = CommandQueue { in_flight: 1, last_applied: u64::MAX, ..CommandQueue::default() };
+    TICKET.scope(Some(OrderTicket { queue: Arc::new(Mutex::new(queue)), number: 0 }), command)
+}
+
 /// Uses the ticket of the current command, if it has one. A change of the catalog on its behalf has none.
 fn with_ticket<T>(group: GroupId, work: impl FnOnce(&OrderTicket) -> T) -> Option<T> {
     TICKET.try_with(|ticket| ticket.as_ref().filter(|_| group != GroupId::CATALOG).map(work)).ok().flatten()

@@ -7,6 +7,7 @@ use super::model::Done;
 use super::{Counts, Propose};
 use crate::machine::batch::{Act, Operation};
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
+use crate::machine::principal::{self, CallerKind};
 use crate::raft::simulation::Rng;
 use crate::raft::simulation::workload::{Asked, Token};
 
@@ -27,11 +28,13 @@ struct KeyedCommand {
 }
 
 impl KeyedCommand {
-    fn operation(self) -> Operation {
+    /// Each attempt has other claims.
+    fn operation(self, now_ms: u64) -> Operation {
         let KeyedCommand { user, key, variant } = self;
         let command = format!("emit idempotent {user}/{key}/{variant}; answer {user}/{key}/{variant}");
-        let (user, idempotency_key) = (USERS[user as usize].to_owned(), key.to_string());
-        Operation { user, idempotency_key, ..Operation::command(command.into()) }
+        let claims = format!(r#"{{"time":{now_ms}}}"#);
+        let user = principal::pack(CallerKind::EndUser, USERS[user as usize], &["bidder"], &claims);
+        Operation { user, idempotency_key: key.to_string(), ..Operation::command(command.into()) }
     }
 
     /// The command that an operation carries. Its text decides, because a mistake may have changed the rest.
@@ -76,7 +79,7 @@ impl KeySenders {
         for (&command, sent_ms) in &mut self.open {
             if asked.now_ms >= *sent_ms + RESEND_AFTER_MS {
                 *sent_ms = asked.now_ms;
-                self.pending.insert(propose(command.operation()), command);
+                self.pending.insert(propose(command.operation(asked.now_ms)), command);
             }
         }
     }

@@ -8,6 +8,7 @@ use super::{Counts, Propose};
 use crate::id::ClusterVersion;
 use crate::machine::batch::{Act, Grant, Operation, Renew, SequenceInfo};
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
+use crate::machine::principal::{self, CallerKind};
 use crate::raft::simulation::Rng;
 use crate::raft::simulation::workload::{Asked, Token};
 
@@ -76,7 +77,9 @@ impl Callers {
             propose(Operation { user: "stranger".into(), ..operation });
         }
         let mut send = |command: u64, operation: Operation| {
-            let token = propose(Operation { user: OWNER.into(), ..operation });
+            // The roles change between the attempts of a command.
+            let user = principal::pack(CallerKind::Trusted, OWNER, &[asked.now_ms.to_string()], "");
+            let token = propose(Operation { user, ..operation });
             self.pending.insert(token, (number, session, command));
             token
         };

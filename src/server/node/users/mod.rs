@@ -10,7 +10,10 @@ mod usage;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
 use self::usage::UserUsage;
+use super::allowance::{Stranger, UsageTable};
 use super::base::Base;
 use super::lifecycle::Lifecycle;
 use super::local_catalog::LocalCatalog;
@@ -35,6 +38,7 @@ pub(in crate::node) struct Users {
     router: Arc<Router>,
     reports: Arc<Reports>,
     user_usage: UserUsage,
+    stranger_usage: Arc<Mutex<UsageTable>>,
 }
 
 impl Users {
@@ -46,7 +50,13 @@ impl Users {
             router: router.clone(),
             reports: reports.clone(),
             user_usage: UserUsage::default(),
+            stranger_usage: Arc::default(),
         }
+    }
+
+    /// The requester that counts a stranger's requests at this node.
+    pub fn requester_of(&self, stranger: &Stranger<'_>) -> Requester {
+        Requester::stranger(stranger, self.stranger_usage.clone(), self.context.clock)
     }
 
     /// Waits until this node has every change of users and roles that any node had applied before the call.

@@ -21,6 +21,7 @@ use crate::machine::batch::{AppliedState, Batch};
 use crate::machine::guest::{Input, World};
 use crate::machine::outbox::{Origin, Receipt, Status};
 use crate::machine::outcome::{Context, HostCode, Outcome, Refusal};
+use crate::machine::principal::{self, CallerKind, Principal};
 use crate::machine::view::{Span, Table};
 use crate::trial::script::printable;
 
@@ -160,6 +161,11 @@ struct InputLine {
     time: Decimal,
     revision: Decimal,
     user: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    roles: Vec<String>,
+    /// The text of a JSON object, exactly as the guest got it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    claims: Option<String>,
     outcome: OutcomeField,
     #[serde(flatten)]
     input: InputFields,
@@ -316,8 +322,10 @@ impl InputLine {
         };
         let Context { index, offset, time, revision } = recorded.context;
         let (index, time, revision) = (Decimal(index), Decimal(time), Decimal(revision));
-        let user = Some(recorded.user.clone()).filter(|user| !user.is_empty());
-        InputLine { index, offset, time, revision, user, outcome, input }
+        let principal = Principal::of(&recorded.user);
+        let user = Some(principal.name.to_owned()).filter(|user| !user.is_empty());
+        let claims = Some(principal.claims().to_owned()).filter(|claims| claims != "{}");
+        InputLine { index, offset, time, revision, user, roles: principal.roles(), claims, outcome, input }
     }
 
     fn read(self) -> Result<RecordedInput, String> {
@@ -357,7 +365,9 @@ impl InputLine {
         };
         let (index, time, revision) = (self.index.0, self.time.0, self.revision.0);
         let context = Context { index, offset: self.offset, time, revision };
-        Ok(RecordedInput { context, user: self.user.unwrap_or_default(), origin, input, outcome })
+        let (name, claims) = (self.user.unwrap_or_default(), self.claims.unwrap_or_default());
+        let user = principal::pack(CallerKind::Trusted, &name, &self.roles, &claims);
+        Ok(RecordedInput { context, user, origin, input, outcome })
     }
 }
 

@@ -10,6 +10,7 @@ use crate::id::ClusterVersion;
 use crate::machine::batch::{Act, Expire, Grant, Operation, Upgrade};
 use crate::machine::outbox::{Ids, Receipt, Status, Step};
 use crate::machine::outcome::Refusal;
+use crate::machine::principal;
 use crate::machine::scripted_guest::ScriptedGuest;
 use crate::machine::versions::VersionAct;
 use crate::machine::view::{Direction, MemoryView, Span, Table, View};
@@ -70,7 +71,10 @@ impl Choices {
         };
         let (index, time, revision) = (self.number(), self.number(), self.number());
         let context = Context { index, offset: self.number() as u32, time, revision };
-        RecordedInput { context, user: self.text(), origin, input, outcome }
+        let (roles, claims) =
+            (&["a", "b"][..self.below(3) as usize], ["", r#"{"é":1.0}"#][self.below(2) as usize]);
+        let user = principal::pack(principal::CallerKind::Trusted, &self.text(), roles, claims);
+        RecordedInput { context, user, origin, input, outcome }
     }
 
     fn excerpt(&mut self) -> Excerpt {

@@ -21,7 +21,7 @@ mod schedule;
 mod throttle;
 mod webhooks;
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,8 +39,10 @@ use crate::error::{Error, Fault};
 use crate::id::{GroupId, Term};
 use crate::machine::batch::{Act, Operation};
 use crate::machine::outbox::{self, Delivery, Due, Ids, Lane, OutboxStep, Step};
-use crate::machine::quota::Owner;
+use crate::machine::principal::Principal;
+use crate::machine::quota::{Owner, Quota};
 use crate::machine::versions::Safeguards;
+use crate::node::allowance;
 use crate::node::base::Base;
 use crate::node::lifecycle::Lifecycle;
 use crate::node::local_catalog::LocalCatalog;
@@ -277,16 +279,25 @@ impl Deliveries {
             Step::Settle(ended) => ended.receipts.iter().map(|receipt| receipt.id).collect(),
             _ => Vec::new(),
         };
-        let quota_of = |user: &str| self.catalog.quota_of(user).unwrap_or_default();
-        let mut users = BTreeSet::new();
+        let mut changed = BTreeMap::new();
         for id in ids {
             let Some(owner) = outbox::find(&*state.view, id)?.and_then(|entry| entry.owner) else { continue };
-            let is_removed = self.catalog.has_rules() && self.catalog.checked_user(&owner.user).is_none();
-            if !is_removed && quota_of(&owner.user) != owner.quota {
-                users.insert(owner.user);
+            if let Some(quota) = self.present_quota(&owner.user).filter(|quota| *quota != owner.quota) {
+                changed.insert(owner.user, quota);
             }
         }
-        Ok(users.into_iter().map(|user| Owner { quota: quota_of(&user), user }).collect())
+        Ok(changed.into_iter().map(|(user, quota)| Owner { user, quota }).collect())
+    }
+
+    /// The limits of an owner; `None` if the user or the issuer was removed.
+    fn present_quota(&self, owner: &str) -> Option<Quota> {
+        let principal = Principal::of(owner);
+        if principal.is_stranger() {
+            let issuer = principal.issuer();
+            return Some(allowance::quota(&self.catalog.stranger_limits(issuer)?, issuer.is_empty()));
+        }
+        let is_removed = self.catalog.has_rules() && self.catalog.checked_user(owner).is_none();
+        (!is_removed).then(|| self.catalog.quota_of(owner).unwrap_or_default())
     }
 }
 

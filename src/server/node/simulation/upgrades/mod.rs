@@ -23,6 +23,7 @@ use crate::entry::Entry;
 use crate::id::{ClusterVersion, Digest, GroupId, Index, NodeId, Term};
 use crate::machine::batch::{Act, Grant, Operation, Upgrade};
 use crate::machine::guest::World;
+use crate::machine::principal::{self, CallerKind};
 use crate::machine::versions::{CheckedUpgrade, History, Rollback, Safeguards, VersionAct};
 use crate::raft::simulation::workload::{Asked, Fate, Tenant, Token, WorkloadProposal, run_until_settled};
 use crate::raft::simulation::{Rng, seeds};
@@ -91,6 +92,16 @@ fn draw_input(world: World, rng: &mut Rng) -> String {
     change + ending.unwrap_or(&"")
 }
 
+fn draw_user(rng: &mut Rng) -> String {
+    let (kind, name) = match rng.below(8) {
+        0 => (CallerKind::Anonymous, ""),
+        1 => (CallerKind::EndUser, "shop:bob"),
+        2..5 => (CallerKind::EndUser, "shop:eve"),
+        _ => (CallerKind::Trusted, "ann"),
+    };
+    principal::pack(kind, name, &[rng.below(3).to_string()], "")
+}
+
 /// An upgrade by a node that sees `state`. Most of those of a stored machine depend on a check.
 fn draw_upgrade(subject: &Subject, state: &State, rng: &mut Rng) -> Operation {
     let world = subject.world;
@@ -131,7 +142,7 @@ fn draw_request(subject: &Subject, state: &State, now_ms: u64, rng: &mut Rng) ->
         12 => VersionAct::Seed(vec![rng.below(256) as u8; 32]).into(),
         13 => VersionAct::Isolate(rng.below(2) == 0).into(),
         14..21 if subject.world == World::Stored => VersionAct::Tripwire(tripwire::proposed()).into(),
-        _ => Operation::command(draw_input(subject.world, rng).into()),
+        _ => Operation { user: draw_user(rng), ..Operation::command(draw_input(subject.world, rng).into()) },
     })
 }
 
@@ -243,7 +254,7 @@ fn run(seed: u64, mistake: Option<Mistake>) -> Vec<(&'static str, u64)> {
 #[test]
 fn rollbacks_and_guards_keep_their_promises_whatever_happens() {
     /// The number of names in the counts.
-    const KINDS: usize = 12;
+    const KINDS: usize = 13;
     super::assert_frequent(seeds(30), KINDS, 5, run);
 }
 

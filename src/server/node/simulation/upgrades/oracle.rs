@@ -1,5 +1,7 @@
 //! A model of upgrades that copies the whole state, and the checks of a machine against it.
 
+use std::collections::BTreeSet;
+
 use prost::Message;
 
 use super::replica::State;
@@ -9,6 +11,7 @@ use crate::machine::batch::{Act, Batch, Operation, Upgrade};
 use crate::machine::isolation::is_isolated;
 use crate::machine::lease;
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
+use crate::machine::principal::{CallerKind, Principal};
 use crate::machine::random::SEED_ROW;
 use crate::machine::scripted_guest::{Memory, text_of};
 use crate::machine::versions::{
@@ -35,6 +38,8 @@ pub(super) struct Oracle {
     kept: Option<(Contents, u64)>,
     /// The end of the guard's time, and the crashes that are left until it fires.
     guard: Option<(u64, u32)>,
+    /// The end users that have crashed under that guard, and whether one crash fires it.
+    crashed_users: (BTreeSet<String>, bool),
     /// The last change if it is an upgrade, and whether it left the module as it was.
     last_upgrade: Option<(Upgrade, bool)>,
     /// Whether a guard has failed since the last change.
@@ -60,6 +65,7 @@ impl Oracle {
             present,
             kept: None,
             guard: None,
+            crashed_users: (BTreeSet::new(), false),
             last_upgrade: None,
             has_alarm: false,
             last_index: 0,
@@ -120,7 +126,7 @@ impl Oracle {
                 self.run(text);
             }
             (Some(Act::Command(_)), Outcome::Host(HostCode::Trapped)) => {
-                self.guard = self.guard.map(|(until_ms, left)| (until_ms, left.saturating_sub(1)));
+                self.crash(Principal::of(&operation.user))
             }
             (Some(Act::Upgrade(upgrade)), Outcome::Ok(_)) => self.upgrade(upgrade),
             (Some(Act::Version(VersionStep { step: Some(step), .. })), outcome) => match (step, outcome) {
@@ -148,6 +154,21 @@ impl Oracle {
                 ) => {}
             },
             _ => {}
+        }
+    }
+
+    fn crash(&mut self, caller: Principal<'_>) {
+        let (Some((_, left)), (users, needs_two)) = (&mut self.guard, &mut self.crashed_users) else {
+            return;
+        };
+        let counts = match caller.kind {
+            CallerKind::Trusted => true,
+            CallerKind::Anonymous => false,
+            CallerKind::EndUser => users.insert(caller.name.to_owned()) && (users.len() > 1 || !*needs_two),
+        };
+        *left = left.saturating_sub(u32::from(counts));
+        if !counts {
+            self.counts.add("crash of a stranger that a guard ignores");
         }
     }
 
@@ -209,6 +230,7 @@ impl Oracle {
     fn start_guard(&mut self, upgrade: &Upgrade) {
         if upgrade.guard_ms > 0 && !matches!(self.guard, Some((_, 0))) {
             self.guard = Some((self.time_ms + upgrade.guard_ms, upgrade.guard_crashes));
+            self.crashed_users = (BTreeSet::new(), upgrade.guard_crashes == 1);
         }
     }
 

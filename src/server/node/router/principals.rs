@@ -1,0 +1,42 @@
+//! Adds the present roles and quota of a user to a request, so that all replicas see the same.
+
+use std::borrow::Cow;
+
+use super::Router;
+use crate::id::{ClusterVersion, GroupId};
+use crate::machine::batch::Operation;
+use crate::machine::principal::{self, CallerKind};
+use crate::machine::table_editor;
+use crate::node::local_catalog::LocalCatalog;
+use crate::node::requester::Requester;
+
+impl Requester {
+    /// The text of the user as a machine gets it, with the roles and claims.
+    pub fn principal(&self, catalog: &LocalCatalog) -> Cow<'_, str> {
+        let user = self.text();
+        if user.is_empty() || user.starts_with(principal::MARK) {
+            return user.into();
+        }
+        let catalog = catalog.load();
+        // Nodes of earlier releases would take a packed principal for a name.
+        let has_roles = catalog.rules.settings.enabled && catalog.version() >= ClusterVersion::END_USERS;
+        match catalog.rules.users.get(user).filter(|_| has_roles) {
+            Some(record) => principal::pack(CallerKind::Trusted, user, &record.roles, "").into(),
+            None => user.into(),
+        }
+    }
+}
+
+impl Router {
+    /// Adds the requester to an operation. The catalog needs neither roles nor quotas.
+    pub fn with_user(&self, requester: &Requester, group: GroupId, operation: Operation) -> Operation {
+        let name = requester.name();
+        if requester.text().is_empty() || group == GroupId::CATALOG {
+            return Operation { user: name.to_owned(), quota: None, ..operation };
+        }
+        let of_user = || self.catalog.quota_of(table_editor::editor_of(name).unwrap_or(name));
+        let quota = if operation.is_charged() { requester.stranger_quota().or_else(of_user) } else { None };
+        let user = requester.principal(&self.catalog).into_owned();
+        Operation { user, quota: quota.map(Box::new), ..operation }
+    }
+}
