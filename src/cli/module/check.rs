@@ -7,9 +7,11 @@ use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
 use serde_json::{Value, json};
+use statehouse_internal_runtime::trial::check::users::TestUsers;
 
 use super::super::settings::{self, Assignment};
 use super::super::{AlreadyPrinted, Global, Usage, output, payload, typed};
+use super::users::{self, UserOptions};
 use crate::cli::machine::rollback::listed;
 use crate::interface::{FunctionKind, Interface, Sampler, breaking_changes};
 use crate::machine::batch::Operation;
@@ -46,6 +48,9 @@ const COUNT_MAX: u64 = 100_000;
         most are refused.\n\n\
         For a typed machine, commands, queries and a missing configuration are generated from its types, and \
         the file can have lines such as `call transfer A B 30`.\n\n\
+        The line `user ann --role seller --claims {\"name\":\"Ann\"}` sets the user of the lines below it; \
+        without types, write {\"as_user\": \"ann --role seller\"}. Generated commands come from all named \
+        users in turn or, without any, from ann, bob and nobody.\n\n\
         Examples:\n  \
         statehouse module check notes.component.wasm --commands examples.txt --count 5000\n  \
         statehouse module check notes.component.wasm --commands exactly-these.txt\n  \
@@ -61,6 +66,8 @@ pub struct Check {
     /// Set the machine's `input_fuel` or `input_write_bytes`; may be given several times
     #[arg(long, value_name = "NAME=VALUE", value_parser = settings::input_limit)]
     set: Vec<Assignment>,
+    #[command(flatten)]
+    caller: UserOptions,
     /// File of commands, one on each line
     #[arg(long, value_name = "FILE")]
     commands: Option<PathBuf>,
@@ -90,6 +97,7 @@ pub struct Check {
 /// The inputs of a check, and their origin.
 struct Inputs {
     actions: Vec<TestAction>,
+    users: TestUsers,
     examples: usize,
     made: usize,
     words: usize,
@@ -160,9 +168,10 @@ impl Check {
         let plain = self.compile(&compiler, &inspected, Codegen::Plain)?;
         let limits = Some(settings::settings(&self.set));
         let creation = Operation::create_settled(inspected.digest, configuration, limits);
+        let (creation, users) = (Operation { user: self.caller.user()?, ..creation }, inputs.users.clone());
         let progress = Progress::start("running the commands");
         let certificate =
-            certify_compiled(&inspected, (&optimised, &plain), creation, &inputs.actions, self.seed)?;
+            certify_compiled(&inspected, (&optimised, &plain), creation, &inputs.actions, users, self.seed)?;
         drop(progress);
         if self.quick {
             show_findings(&certificate)?;
@@ -222,7 +231,10 @@ impl Check {
                     .with_context(|| format!("the commands in {name}"))?
             }
         };
-        if self.commands.is_some() && examples.is_empty() {
+        let is_typed = interface.is_some();
+        let users = users::take_from(&mut examples, self.caller.user()?, is_typed)?;
+        if self.commands.is_some() && examples.is_empty() && (users.named.is_empty() || self.count.is_none())
+        {
             return Err(Usage("the file of commands has none: write one command on each line".into()).into());
         }
         if let Some(interface) = interface {
@@ -238,8 +250,15 @@ impl Check {
         if let Some(interface) = interface {
             make_typed(&mut actions[examples.len()..], interface, self.seed);
         }
-        let is_typed = interface.is_some();
-        Ok(Inputs { actions, examples: examples.len(), made, words: words.len(), is_typed, seed: self.seed })
+        Ok(Inputs {
+            actions,
+            users,
+            examples: examples.len(),
+            made,
+            words: words.len(),
+            is_typed,
+            seed: self.seed,
+        })
     }
 }
 
@@ -294,7 +313,7 @@ fn warnings(tally: &Tally) -> Vec<String> {
     if tally.commands_accepted == 0 {
         warnings.push(
             "not one command was accepted, so this certificate says nothing about accepted commands: give \
-             examples with --commands"
+             examples with --commands, or a user with --as, --role and --claims"
                 .to_owned(),
         );
     } else if tally.accepted * 10 < tally.inputs {

@@ -3,8 +3,8 @@
 #[path = "../embedded/syntax.rs"]
 mod syntax;
 
-pub use self::syntax::printable;
 pub use self::syntax::{Ending, Line};
+pub use self::syntax::{printable, split_user};
 
 /// A command's output, and how many of its lines were compared so far.
 #[derive(Clone, Debug, Default)]

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::super::super::{Usage, duration, output, payload, typed};
+use super::super::users;
 use super::outbox::{attempt_json, attempt_text};
 use super::{Next, Prompt, SavedMachine};
 use crate::id::{Index, LogTime, Revision};
@@ -21,7 +22,8 @@ use crate::trial::{Done, LeaseLine, Occurrence};
 
 const HELP: &str = "\
 call FUNCTION [VALUE|NAME=VALUE]...                   fuel COUNT FUNCTION [VALUE|NAME=VALUE]...\n\
-apply [--hex] TEXT|@FILE   query [--hex] TEXT|@FILE   user [NAME]      advance TIME\n\
+apply [--hex] TEXT|@FILE   query [--hex] TEXT|@FILE   advance TIME\n\
+user [NAME] [--role ROLE,...] [--claims JSON]\n\
 grant TIME [ID]            renew ID                   revoke ID        leases\n\
 outbox                     settle ID STATUS [CODE] [BODY]              sender [NAME]\n\
 events [REVISION]          watch [PREFIX]             unwatch          state [PREFIX]\n\
@@ -36,7 +38,7 @@ impl Prompt {
             "apply" => self.apply(rest)?,
             "query" => self.query(rest)?,
             "fuel" => self.fuel(rest)?,
-            "user" => self.user(rest)?,
+            "user" => self.host.set_user(&users::of_line(rest)?),
             "advance" => self.advance(rest)?,
             "grant" => self.grant(rest)?,
             "renew" => self.renew(lease_id(rest)?)?,
@@ -138,15 +140,6 @@ impl Prompt {
         let answered = self.host.query(&request)?;
         let place = (answered.index, answered.revision);
         self.outcome(&answered.outcome.into(), place, hex)
-    }
-
-    /// Sets the user of the next commands and queries.
-    fn user(&mut self, name: &str) -> anyhow::Result<()> {
-        if !name.is_empty() {
-            crate::access::check_name("user", name).map_err(Usage)?;
-        }
-        self.host.set_user(name);
-        Ok(())
     }
 
     fn advance(&mut self, rest: &str) -> anyhow::Result<()> {

@@ -26,6 +26,7 @@ use clap::Args;
 
 use super::super::settings::{self, Assignment};
 use super::super::{Global, Usage, output, payload, typed};
+use super::users::UserOptions;
 use crate::interface::Interface;
 use crate::machine::batch::Operation;
 use crate::machine::settings::Settings;
@@ -45,7 +46,8 @@ Commands, at the prompt or on standard input:
   query [--hex] TEXT|@FILE     send a query
   fuel COUNT FUNCTION [ARGUMENTS]
                                repeat a call, commands in one batch, and show its mean fuel
-  user [NAME]                  send what follows as this user; without a name, as nobody
+  user [NAME] [--role ROLE,...] [--claims JSON]
+                               send what follows as this user; without a name, as nobody
   advance TIME                 advance the clock: 500ms, 10s, 1m30s, 2h, 30d; leases expire, timers fire
   grant TIME [ID]              grant a client's lease; also renew ID, revoke ID, leases
   outbox                       show the timers, messages and webhooks that wait or have failed
@@ -92,6 +94,8 @@ pub struct Run {
     /// Set the machine's `input_fuel` or `input_write_bytes`; may be given several times
     #[arg(long, value_name = "NAME=VALUE", value_parser = settings::input_limit)]
     set: Vec<Assignment>,
+    #[command(flatten)]
+    caller: UserOptions,
     /// Begin with the state in a file of `statehouse machine replay`, and play its inputs; exits with 1 if
     /// one crashes or ends otherwise than in production. A script goes on from there
     #[arg(long, value_name = "FILE", conflicts_with = "argument")]
@@ -107,6 +111,7 @@ pub struct Run {
 impl Run {
     pub fn run(self, global: &Global) -> anyhow::Result<()> {
         let configuration = payload::read(self.argument.as_deref().unwrap_or_default(), false)?;
+        let user = self.caller.user()?;
         let compiler = compiler::cached()?.with_draft(self.draft);
         let inspected = Inspected::of(&super::file::read(&self.file)?, compiler.compiler())?;
         let interface = inspected.interface()?;
@@ -134,9 +139,10 @@ impl Run {
             failure: None,
             refused: None,
         };
+        session.host.set_user(&user);
         match &self.replay {
             Some(path) => session.play(path, self.no_compare)?,
-            None => session.create(configuration)?,
+            None => session.create(configuration, user)?,
         }
         if !std::io::stdin().is_terminal() {
             session.script(std::io::stdin().lock())
@@ -195,9 +201,9 @@ enum Next {
 }
 
 impl Prompt {
-    fn create(&mut self, configuration: Bytes) -> anyhow::Result<()> {
+    fn create(&mut self, configuration: Bytes, user: String) -> anyhow::Result<()> {
         let creation = Operation::create_settled(self.module.digest, configuration, Some(self.limits));
-        let done = self.host.submit(vec![creation])?;
+        let done = self.host.submit(vec![Operation { user, ..creation }])?;
         command::print_notes(&done.notes);
         output::answer(&done.last().outcome).context("the machine was not created").map(drop)
     }

@@ -16,6 +16,7 @@ use crate::json::bytes_json;
 use crate::machine::guest::Input;
 use crate::machine::outbox::Origin;
 use crate::machine::outcome::{HostCode, Outcome};
+use crate::machine::principal::Principal;
 use crate::machine::table_editor;
 use crate::tables::compare::{Schema, SchemaChange, Switch};
 use crate::toolchain::compiler;
@@ -197,6 +198,7 @@ impl InputSummary<'_> {
             (Input::Upgraded { argument, .. }, _) => ("upgrade".into(), argument),
             (Input::LeaseEnded { lease, .. }, _) => (format!("end of lease {lease}"), b""),
         };
+        let user = Principal::of(user).name;
         InputSummary { index: context.index, offset: context.offset, user, kind, payload }
     }
 }

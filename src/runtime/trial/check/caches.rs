@@ -14,9 +14,6 @@ use crate::machine::call::CallState;
 use crate::machine::guest::{Ending, Guest, Instance, QueryView};
 use crate::trial::host::Host;
 
-/// The users of commands and queries, in turn. The empty name stands for none.
-pub const USERS: [&str; 3] = ["", "ann", "bob"];
-
 /// The most distinct queries that are compared.
 const QUERIES_MAX: usize = 200;
 
@@ -28,19 +25,20 @@ pub struct CacheProbe {
     guest: Box<dyn Guest>,
     used: Option<Box<dyn Instance>>,
     queries: Vec<Bytes>,
+    users: Vec<String>,
     actions: usize,
     round: usize,
 }
 
 impl CacheProbe {
-    pub fn new(guest: Box<dyn Guest>, actions: &[TestAction]) -> CacheProbe {
+    pub fn new(guest: Box<dyn Guest>, actions: &[TestAction], users: Vec<String>) -> CacheProbe {
         let mut seen = BTreeSet::new();
         let queries = actions.iter().filter_map(|action| match action {
             TestAction::Query(request) if seen.insert(request) => Some(request.clone()),
             _ => None,
         });
         let queries = queries.take(QUERIES_MAX).collect();
-        CacheProbe { guest, used: None, queries, actions: actions.len(), round: 0 }
+        CacheProbe { guest, used: None, queries, users, actions: actions.len(), round: 0 }
     }
 
     /// Whether a comparison follows this many actions.
@@ -56,7 +54,7 @@ impl CacheProbe {
         let view = QueryView { index: head.index.0, time: host.now_ms(), revision: head.revision.0 };
         for (number, request) in self.queries.iter().enumerate() {
             // Each query keeps its user for two rounds, for caches that have the user in their keys.
-            let user = USERS[(number + self.round / 2) % USERS.len()];
+            let user = &self.users[(number + self.round / 2) % self.users.len()];
             let ask = |instance: &mut dyn Instance| -> Result<Option<Asked>, Error> {
                 let call_state = CallState::for_query(host.view(), view, head).with_user(user);
                 let (_, ending) = instance.query(call_state, view, request);

@@ -8,6 +8,7 @@ use super::difference::{self, Difference};
 use super::generate::Rng;
 use super::recorder::PositionMode;
 use super::run::{Batching, Plan, RunConfig, RunRecord, Snapshots, Subject, run};
+use super::users::TestUsers;
 use crate::error::{Error, Fault};
 use crate::machine::batch::Operation;
 use crate::machine::guest::{Input, World};
@@ -143,7 +144,14 @@ pub fn certify(
     seed: u64,
 ) -> Result<Certificate, Error> {
     let subjects = Subjects::load(inspected, compiler)?;
-    certify_in(&subjects, inspected, Operation::create(inspected.digest, configuration), actions, seed)
+    certify_in(
+        &subjects,
+        inspected,
+        Operation::create(inspected.digest, configuration),
+        actions,
+        TestUsers::default(),
+        seed,
+    )
 }
 
 /// Runs [`certify`] with code that the caller has compiled: the optimised and the plain code, in this order.
@@ -153,10 +161,11 @@ pub fn certify_compiled(
     (optimised, plain): (&[u8], &[u8]),
     creation: Operation,
     actions: &[TestAction],
+    users: TestUsers,
     seed: u64,
 ) -> Result<Certificate, Error> {
     let subjects = Subjects::load_compiled(inspected, optimised, plain)?;
-    certify_in(&subjects, inspected, creation, actions, seed)
+    certify_in(&subjects, inspected, creation, actions, users, seed)
 }
 
 /// Runs [`certify`] in engines that the caller has prepared.
@@ -165,6 +174,7 @@ pub(super) fn certify_in(
     inspected: &Inspected,
     creation: Operation,
     actions: &[TestAction],
+    users: TestUsers,
     seed: u64,
 ) -> Result<Certificate, Error> {
     let Subjects { first, second, plain } = subjects;
@@ -173,6 +183,7 @@ pub(super) fn certify_in(
         digest: inspected.digest,
         creation,
         actions,
+        users,
         snapshots_after: some_places(actions.len(), &mut chance),
         seed: chance.number(),
         ended: BTreeSet::new(),

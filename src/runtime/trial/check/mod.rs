@@ -51,6 +51,7 @@ pub mod action;
 pub mod certificate;
 pub mod difference;
 pub mod generate;
+pub mod users;
 
 mod caches;
 pub(super) mod recorder;

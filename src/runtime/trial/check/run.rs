@@ -10,12 +10,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::caches::{CacheProbe, USERS};
+use super::caches::CacheProbe;
 use super::generate::Rng;
 use super::recorder::{
     Asked, InjectedFailure, InputRecord, InstanceSource, PositionMode, RecordedGuest, Recording,
     SharedRecording, outcome_of,
 };
+use super::users::TestUsers;
 use crate::error::Error;
 use crate::id::{Digest, Index, StateHash};
 use crate::machine::batch::{Act, Grant, Operation};
@@ -55,9 +56,6 @@ const FAILURE_EVERY: usize = 8;
 
 /// Maximum number of failures for a resident machine, whose whole log is replayed after each.
 const RESIDENT_FAILURES_MAX: usize = 12;
-
-/// The number of consecutive actions that have the same user.
-const ACTIONS_PER_USER: usize = 8;
 
 /// How inputs are grouped into batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,6 +98,7 @@ pub struct Plan<'a> {
     /// The operation that creates the machine.
     pub creation: Operation,
     pub actions: &'a [TestAction],
+    pub users: TestUsers,
     /// The positions of the actions after which snapshots are taken.
     pub snapshots_after: BTreeSet<usize>,
     /// Decides the sizes of batches and which inputs fail.
@@ -174,7 +173,13 @@ pub fn run(course: &RunConfig, plan: &Plan, subject: &Subject) -> Result<RunReco
     let host = Host::of_guests(module.world(), plan.digest, make, module.queries(seed), START_MS);
     let is_probed = course.batching == Batching::Each && module.world() == World::Stored;
     let mut runner = Runner {
-        probe: is_probed.then(|| CacheProbe::new(module.guest(seed, GuestSettings::default()), plan.actions)),
+        probe: is_probed.then(|| {
+            CacheProbe::new(
+                module.guest(seed, GuestSettings::default()),
+                plan.actions,
+                plan.users.for_caches(),
+            )
+        }),
         course,
         plan,
         host,
@@ -211,8 +216,8 @@ struct Runner<'a> {
     cuts: BTreeMap<u32, InjectedFailure>,
     /// The number of operations at which the next batch is full.
     size_max: usize,
-    /// Queries to run at the next point where all runs have the same state.
-    queries: Vec<Bytes>,
+    /// Queries to run at the next point where all runs have the same state, with their positions.
+    queries: Vec<(usize, Bytes)>,
     /// The record so far. [`finish`](Runner::finish) adds the inputs and the rows.
     record: RunRecord,
     failures: usize,
@@ -229,10 +234,8 @@ impl Runner<'_> {
         for (at, action) in self.plan.actions.iter().enumerate() {
             self.probe_caches(at)?;
             match action {
-                TestAction::Command(command) => {
-                    self.command(command, USERS[at / ACTIONS_PER_USER % USERS.len()])?
-                }
-                TestAction::Query(request) => self.queries.push(request.clone()),
+                TestAction::Command(command) => self.command(command, self.plan.users.of_action(at))?,
+                TestAction::Query(request) => self.queries.push((at, request.clone())),
                 TestAction::Advance(_) | TestAction::Grant { .. } | TestAction::Revoke(_) => {
                     self.between(action)?
                 }
@@ -273,9 +276,9 @@ impl Runner<'_> {
     fn ask(&mut self) -> Result<(), Error> {
         self.flush()?;
         let queries = std::mem::take(&mut self.queries);
-        let first = queries.iter().map(|request| self.ask_one(request)).collect::<Result<Vec<_>, _>>()?;
-        for before in first.iter().rev() {
-            let again = self.ask_one(&before.request)?;
+        let first = queries.iter().map(|query| self.ask_one(query)).collect::<Result<Vec<_>, _>>()?;
+        for (query, before) in queries.iter().zip(&first).rev() {
+            let again = self.ask_one(query)?;
             if again.outcome != before.outcome && self.record.wavered.is_none() {
                 self.record.wavered = Some((before.clone(), again));
             }
@@ -284,7 +287,8 @@ impl Runner<'_> {
         Ok(())
     }
 
-    fn ask_one(&mut self, request: &Bytes) -> Result<Asked, Error> {
+    fn ask_one(&mut self, (position, request): &(usize, Bytes)) -> Result<Asked, Error> {
+        self.host.set_user(self.plan.users.of_action(*position));
         let (after, index) = {
             let ledger = self.ledger.lock();
             (ledger.next_number() - 1, ledger.visible_index(self.host.head().index.0))

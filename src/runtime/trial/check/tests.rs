@@ -424,6 +424,7 @@ fn any_difference_between_runs_is_detected() {
         digest: inspected.digest,
         creation: Operation::create(inspected.digest, "".into()),
         actions: &actions,
+        users: Default::default(),
         snapshots_after: [1].into(),
         seed: 1,
         ended: Default::default(),
@@ -534,7 +535,7 @@ fn certify_keeping(component: &[u8], actions: &[TestAction], only_plain: bool) -
         keeping(&mut subjects.second);
     }
     let creation = Operation::create(inspected.digest, "".into());
-    certificate::certify_in(&subjects, &inspected, creation, actions, 1).unwrap()
+    certificate::certify_in(&subjects, &inspected, creation, actions, Default::default(), 1).unwrap()
 }
 
 /// A guest has nowhere to keep state beyond its instance, so the engine must be at fault.
