@@ -223,7 +223,7 @@ thread_local! {
 }
 
 /// The fuel of the last query on this thread.
-pub(crate) fn last_query_fuel() -> u64 {
+pub fn last_query_fuel() -> u64 {
     QUERY_FUEL_USED.get()
 }
 
@@ -231,6 +231,11 @@ pub(crate) fn last_query_fuel() -> u64 {
 /// replicas, so it must not be a part of a batch's result.
 pub fn take_fuel_used() -> u64 {
     INPUT_FUEL_USED.take()
+}
+
+/// The fuel that [`take_fuel_used`] would return.
+pub fn peek_fuel_used() -> u64 {
+    INPUT_FUEL_USED.get()
 }
 
 impl Instance for WasmInstance {
@@ -524,7 +529,8 @@ fn ending_of(error: &wasmtime::Error, data: &mut Data) -> Ending {
     }
     match error.downcast_ref::<Trap>() {
         Some(Trap::OutOfFuel) => {
-            Ending::Exhausted(shortened(format!("the budget of fuel was used up: {error:#}")))
+            let frames = demangled(&error.to_string());
+            Ending::Exhausted(shortened(format!("the budget of fuel was used up: {frames}")))
         }
         Some(Trap::Interrupt) => Ending::Exhausted("the time limit passed".into()),
         _ => Ending::Trapped(shortened(match data.wasi.last_words() {
@@ -538,7 +544,16 @@ fn ending_of(error: &wasmtime::Error, data: &mut Data) -> Ending {
 fn cause_first(error: &wasmtime::Error) -> String {
     let mut parts = Vec::from_iter(error.chain().map(ToString::to_string));
     parts.reverse();
-    parts.join("\n")
+    demangled(&parts.join("\n"))
+}
+
+/// A backtrace, with the names of Rust functions as their authors wrote them.
+fn demangled(backtrace: &str) -> String {
+    let line = |line: &str| match line.rsplit_once('!') {
+        Some((module, function)) => format!("{module}!{:#}", rustc_demangle::demangle(function)),
+        None => line.to_owned(),
+    };
+    Vec::from_iter(backtrace.lines().map(line)).join("\n")
 }
 
 /// Describes the failure of this computer, if that is why wasmtime failed.

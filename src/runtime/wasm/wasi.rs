@@ -56,6 +56,10 @@ pub const EDITION: u32 = 2;
 const RANDOM_BYTES_MAX: u64 = 1 << 20;
 /// Maximum size of the error output that is kept of a call.
 const LAST_WORDS_BYTES_MAX: usize = 2 << 10;
+/// Go begins its report of a crash with one of these. The cause and the innermost frames come first.
+const GO_CRASH_PREFIXES: [&str; 2] = ["panic: ", "fatal error: "];
+/// Go may explain a fatal error just before its prefix, as in "runtime: out of memory".
+const GO_PREAMBLE_BYTES_MAX: usize = 200;
 /// The number of bytes that `check-write` allows at once.
 const STREAM_BYTES_MAX: u64 = 64 << 10;
 
@@ -101,6 +105,7 @@ pub struct Wasi {
     /// The end of what the current call wrote to standard error or logged as an error, which usually explains
     /// a trap. For diagnostics only; no outcome depends on it.
     last_words: Vec<u8>,
+    is_go_crash: bool,
 }
 
 impl Wasi {
@@ -113,6 +118,7 @@ impl Wasi {
             random: None,
             lines: [Vec::new(), Vec::new()],
             last_words: Vec::new(),
+            is_go_crash: false,
         }
     }
 
@@ -121,6 +127,7 @@ impl Wasi {
         self.time_ms = time_ms;
         self.occasion = occasion;
         self.random = None;
+        self.is_go_crash = false;
         self.last_words.clear();
     }
 
@@ -131,8 +138,18 @@ impl Wasi {
         }
     }
 
-    /// Records error output, of which only the end is kept.
+    /// Records error output, of which only the end is kept, or the beginning of Go's report of a crash.
     pub fn note_error(&mut self, text: &[u8]) {
+        // Go's runtime writes the prefix by itself, unlike a program that prints the same words.
+        if !self.is_go_crash && GO_CRASH_PREFIXES.iter().any(|prefix| prefix.as_bytes() == text) {
+            self.is_go_crash = true;
+            let kept = if text == b"panic: " { 0 } else { GO_PREAMBLE_BYTES_MAX };
+            self.last_words.drain(..self.last_words.len().saturating_sub(kept));
+        }
+        if self.is_go_crash {
+            let room = LAST_WORDS_BYTES_MAX - self.last_words.len();
+            return self.last_words.extend(text.iter().take(room));
+        }
         self.last_words.extend_from_slice(&text[text.len().saturating_sub(LAST_WORDS_BYTES_MAX)..]);
         let over = self.last_words.len().saturating_sub(LAST_WORDS_BYTES_MAX);
         self.last_words.drain(..over);
@@ -460,6 +477,25 @@ mod tests {
     #[test]
     fn an_instance_is_made_with_the_same_randomness_everywhere() {
         assert_eq!(some_bytes(1, RandomScope::Instantiation), some_bytes(2, RandomScope::Instantiation));
+    }
+
+    #[test]
+    fn the_beginning_of_a_go_panic_is_kept() {
+        let mut wasi = Wasi::new([0; 32]);
+        for text in ["earlier\n", "panic: ", "no bid\n", &"frame\n".repeat(1_000)] {
+            wasi.print(None, Stream::Stderr, text.as_bytes());
+        }
+        let words = wasi.last_words();
+        assert!(words.starts_with("panic: no bid\nframe") && words.len() <= LAST_WORDS_BYTES_MAX, "{words}");
+    }
+
+    #[test]
+    fn the_explanation_before_a_fatal_error_of_go_is_kept() {
+        let mut wasi = Wasi::new([0; 32]);
+        for text in ["runtime: cannot allocate\n", "fatal error: ", &"frame\n".repeat(1_000)] {
+            wasi.print(None, Stream::Stderr, text.as_bytes());
+        }
+        assert!(wasi.last_words().starts_with("runtime: cannot allocate\nfatal error: frame"));
     }
 
     #[test]
