@@ -94,6 +94,8 @@ pub(super) fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Er
         inline_sync: InlineSync::default(),
         effect_budget: EffectBudget::default(),
         crash_reasons: Default::default(),
+        log_buffers: Default::default(),
+        function_names: module_cache.function_names.clone(),
         disks: DiskAlarms::default(),
         clock,
         metrics,

@@ -238,6 +238,9 @@ fn check(language: &str, lines: &[Lines], crash: &[&str], wrong: &[(&str, &str)]
         node.run(["apply", "tally", command]).failed(1, &[part]);
     }
     assert_eq!(node.run(["query", "tally", ""]).ok(), "40", "a crash changed the state");
+    let shown = node.run(["machine", "logs", "tally"]);
+    assert!(crash.iter().all(|part| shown.ok().contains(part)), "{shown:?}");
+    assert!(!shown.ok().contains("panicking"), "the frames of a Rust panic are mangled: {shown:?}");
 
     let log = node.stop();
     let crashes =

@@ -14,7 +14,7 @@ use crate::messages::OutboxStatus;
 /// This many machines have a label of their own.
 const LABELS_MAX: usize = 100;
 /// The label for the sum of the others. No machine can have this name.
-const OTHERS: &str = "_other";
+pub(super) const OTHERS: &str = "_other";
 
 /// The name of a machine, the figures of its replica, and its outbox if it has one.
 pub type MachineFigures = (String, MachineUsage, Option<OutboxStatus>);
@@ -66,7 +66,7 @@ impl MachineUsage {
 }
 
 /// The name of a metric, its help, and its value.
-type Definition<T = MachineUsage> = (&'static str, &'static str, fn(&T) -> u64);
+pub(super) type Definition<T = MachineUsage> = (&'static str, &'static str, fn(&T) -> u64);
 
 const COUNTERS: [Definition; 8] = [
     ("machine_commands", "Commands that the replica has applied", |usage| usage.commands),

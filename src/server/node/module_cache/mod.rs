@@ -2,9 +2,11 @@
 //!
 //! # Layout
 //! - `builtin`: recognizes `builtin:kv`; `components`: the modules of one machine
+//! - `function_names`: the functions of the loaded modules
 
 pub(in crate::node) mod builtin;
 pub(in crate::node) mod components;
+pub(in crate::node) mod function_names;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Weak};
@@ -13,6 +15,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::OnceCell;
 
+use self::function_names::FunctionNames;
 use crate::error::Error;
 use crate::id::{Digest, GroupId};
 use crate::interface::Interface;
@@ -45,13 +48,14 @@ pub struct ModuleCache {
     traits: Mutex<HashMap<Digest, ComponentTraits>>,
     /// Likewise.
     descriptions: RwLock<HashMap<Digest, Option<Arc<Description>>>>,
+    pub(in crate::node) function_names: Arc<FunctionNames>,
     /// Locked while a module is removed.
     uses: Mutex<Vec<Weak<ModuleUse>>>,
 }
 
 thread_safe!(
     ModuleCache: files, engine, compiler, bytes_max, loaded, compiling, failed, interfaces, traits,
-    descriptions, uses
+    descriptions, function_names, uses
 );
 
 /// A request in flight that needs a module, for as long as it is held.
@@ -89,6 +93,7 @@ impl ModuleCache {
             interfaces: RwLock::default(),
             traits: Mutex::default(),
             descriptions: RwLock::default(),
+            function_names: Arc::default(),
             uses: Mutex::default(),
         }
     }
@@ -214,6 +219,7 @@ impl ModuleCache {
         self.interfaces.write().remove(&digest);
         self.traits.lock().remove(&digest);
         self.descriptions.write().remove(&digest);
+        self.function_names.remove(digest);
         Ok(true)
     }
 
@@ -246,6 +252,7 @@ impl ModuleCache {
         if tried.is_err() {
             self.loaded.lock().remove(&digest);
             if is_new {
+                self.function_names.remove(digest);
                 self.files.remove(digest)?;
             }
         }
@@ -265,7 +272,7 @@ impl ModuleCache {
         }
         let artefact = self.compile(digest, Urgency::Normal)?;
         let module = LoadedComponent::load(&self.engine, &artefact, world).map_err(unfit)?;
-        Ok(self.keep(digest, module))
+        Ok(self.keep(digest, module, &self.files.load(digest)?))
     }
 
     /// Loads a module that is in memory or compiled; `None` if it must be compiled.
@@ -282,9 +289,9 @@ impl ModuleCache {
             }
         };
         // The digest of the module's bytes is verified at every load, also if it is compiled.
-        self.files.load(digest)?;
+        let bytes = self.files.load(digest)?;
         match LoadedComponent::load(&self.engine, &artefact, world) {
-            Ok(module) => Ok(Some(self.keep(digest, module))),
+            Ok(module) => Ok(Some(self.keep(digest, module, &bytes))),
             Err(LoadError::Stale(why)) => {
                 tracing::warn!(%digest, why, "a compiled module cannot be used; compiling it again");
                 Ok(None)
@@ -293,7 +300,8 @@ impl ModuleCache {
         }
     }
 
-    fn keep(&self, digest: Digest, module: LoadedComponent) -> Arc<LoadedComponent> {
+    fn keep(&self, digest: Digest, module: LoadedComponent, bytes: &[u8]) -> Arc<LoadedComponent> {
+        self.function_names.read(digest, bytes);
         self.loaded.lock().entry(digest).or_insert_with(|| Arc::new(module)).clone()
     }
 

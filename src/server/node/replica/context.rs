@@ -14,7 +14,9 @@ use crate::limit::Limit;
 use crate::net::Net;
 use crate::node::disk::{DiskAlarms, DiskLevel};
 use crate::node::metrics::Metrics;
+use crate::node::module_cache::function_names::FunctionNames;
 use crate::node::replica::background_tasks::BackgroundTasks;
+use crate::node::replica::calls::LogBuffers;
 use crate::node::replica::consistency_check::EffectBudget;
 use crate::node::replica::crash_reasons::CrashReasons;
 use crate::node::replica::inline_sync::InlineSync;
@@ -77,6 +79,9 @@ pub struct NodeContext {
     pub(in crate::node) inline_sync: InlineSync,
     /// Why the latest commands crashed.
     pub(in crate::node) crash_reasons: CrashReasons,
+    /// The latest lines and crashes of all machines.
+    pub(in crate::node) log_buffers: LogBuffers,
+    pub(in crate::node) function_names: Arc<FunctionNames>,
     /// How full the disks of the nodes are.
     pub disks: DiskAlarms,
     /// The node's clock.
@@ -96,7 +101,7 @@ pub struct NodeContext {
 thread_safe!(NodeContext: name, log, log_reader, log_holds, state, snapshots, raft_loop, net,
     background_tasks, roles, unchecked, activity, fairness, leader_wait, watch_budget, incoming,
     effect_budget, speculations, inline_sync, disks, clock, metrics, unflushed_bytes, ready, failure,
-    interrupted, crash_reasons);
+    interrupted, log_buffers, function_names, crash_reasons);
 
 impl NodeContext {
     /// Notifies the replication controller, and the requests that wait for a leader, that the roles of these

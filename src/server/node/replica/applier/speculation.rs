@@ -11,9 +11,10 @@ use crate::id::{GroupId, Index, Term};
 use crate::limit::Permit;
 use crate::machine::apply::{Applied, BatchError};
 use crate::machine::batch::Batch;
+use crate::machine::input_records::InputRecords;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::shortcuts::{self, JobFacts, OfferFacts, RunFacts};
-use crate::node::replica::{Job, Replica};
+use crate::node::replica::{Job, Replica, calls};
 use crate::wasm::instance::take_fuel_used;
 
 /// A batch that has run before its entry was committed.
@@ -23,6 +24,7 @@ pub(super) struct Speculation {
     pub(super) batch: Batch,
     pub(super) result: Result<Applied, BatchError>,
     fuel: u64,
+    inputs: InputRecords,
     pub(super) took_ns: u64,
     /// Whether any thread may finish it. The next instance is then prepared already.
     pub(super) is_quick: bool,
@@ -54,10 +56,10 @@ impl Applier {
         let Some(batch) = Batch::read(entry.data.clone()).ok().filter(shortcuts::may_run_early) else {
             return;
         };
-        let Some(result) = stored.speculate(&self.applied_state, entry.index, &batch, self.view.clone())
-        else {
-            return;
-        };
+        let (mut inputs, at) =
+            (InputRecords::default(), (self.group, self.applied_state.module, entry.index));
+        let run = || stored.speculate(&self.applied_state, entry.index, &batch, self.view.clone());
+        let Some(result) = calls::measure(&mut inputs, at, run) else { return };
         let (fuel, took_ns) = (take_fuel_used(), context.clock.elapsed_ns() - begun_ns);
         let is_quick = result.as_ref().is_ok_and(|applied| {
             shortcuts::is_quick(RunFacts {
@@ -73,7 +75,7 @@ impl Applier {
         }
         let entry = (entry.index, entry.term);
         self.speculation =
-            Some(Box::new(Speculation { entry, batch, result, fuel, took_ns, is_quick, _permit }));
+            Some(Box::new(Speculation { entry, batch, result, fuel, inputs, took_ns, is_quick, _permit }));
         context.metrics.batches_speculated.inc();
     }
 
@@ -91,8 +93,9 @@ impl Applier {
 
     /// Takes the speculation on a committed entry. One on an entry that another leader replaced is dropped.
     pub(super) fn take_speculation(&mut self, replica: &Replica, entry: &Entry) -> Option<Speculation> {
-        let speculation = self.speculation.take().filter(|ran| ran.is_of(entry))?;
+        let mut speculation = self.speculation.take().filter(|ran| ran.is_of(entry))?;
         replica.usage.lock().fuel += speculation.fuel;
+        self.inputs = std::mem::take(&mut speculation.inputs);
         Some(*speculation)
     }
 }

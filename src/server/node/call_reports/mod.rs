@@ -1,0 +1,113 @@
+//! Collects the log and the figures of a machine's calls from all its replicas.
+//!
+//! Promises: it needs neither a leader nor a majority, wakes no machine, and keeps no state for a client.
+//!
+//! # Layout
+//! - `log`, `figures`: merge the replicas' answers
+
+mod figures;
+mod log;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use prost::Message;
+
+use super::base::Base;
+use super::lifecycle::Lifecycle;
+use super::local_catalog::LocalCatalog;
+use super::router::Router;
+use super::rpc::{CallLogPosition, CallsAnswer, CallsQuery, RpcMethod, RpcResult};
+use crate::catalog::MachineRecord;
+use crate::error::Error;
+use crate::id::{ClusterVersion, Index, NodeId};
+use crate::messages::calls::{GetFiguresResponse, ReadLogRequest, ReadLogResponse};
+
+/// A replica that takes longer counts as missing.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// More than the position of any machine needs.
+const POSITION_BYTES_MAX: usize = 4 << 10;
+
+struct ReplicaAnswer {
+    node: NodeId,
+    name: String,
+    /// `None` if the replica did not answer.
+    answer: Option<CallsAnswer>,
+}
+
+pub(in crate::node) struct CallReports {
+    catalog: Arc<LocalCatalog>,
+    lifecycle: Arc<Lifecycle>,
+    router: Arc<Router>,
+}
+
+impl CallReports {
+    pub fn new(base: &Base, router: &Arc<Router>) -> CallReports {
+        let (catalog, lifecycle) = (base.catalog.clone(), base.lifecycle.clone());
+        CallReports { catalog, lifecycle, router: router.clone() }
+    }
+
+    pub async fn log(&self, request: ReadLogRequest) -> Result<ReadLogResponse, Error> {
+        let _inside = self.lifecycle.enter()?;
+        let after = Some(request.after).filter(|bytes| bytes.len() <= POSITION_BYTES_MAX);
+        let mut position = after.and_then(|bytes| CallLogPosition::decode(bytes).ok()).ok_or_else(|| {
+            Error::Invalid("`after` is not the position of an earlier response: leave it empty".into())
+        })?;
+        let mut machine = self.router.find(&request.machine).await?;
+        if log::is_of_another(&position, &machine.record) {
+            // The position may come from a node that knows a later catalog.
+            machine = self.router.find_in_catalog(&request.machine).await?;
+        }
+        self.catalog.check_version(ClusterVersion::CALL_REPORTS, "the logs of machines").await?;
+        let mut records = Vec::from_iter(log::begin(&mut position, &machine.record));
+        let replicas = self.ask_all(&machine.record, Some(position.clone())).await;
+        if replicas.iter().all(|replica| replica.answer.is_none()) {
+            return Err(Error::Unavailable(format!("no replica of {:?} answers", request.machine)));
+        }
+        records.extend(log::merge(&mut position, replicas));
+        Ok(ReadLogResponse { records, position: position.encode_to_vec().into() })
+    }
+
+    pub async fn figures(&self, name: &str) -> Result<GetFiguresResponse, Error> {
+        let _inside = self.lifecycle.enter()?;
+        let (machine, needed) = (self.router.find(name).await?, ClusterVersion::CALL_REPORTS);
+        // `machine show` must not wait for the version to rise.
+        if self.catalog.load().version() < needed {
+            return Err(Error::FailedPrecondition(format!(
+                "figures by function need the cluster version {needed}: upgrade all nodes"
+            )));
+        }
+        Ok(figures::merge(self.ask_all(&machine.record, None).await))
+    }
+
+    /// Answers for this node's replica, also if it is halted.
+    pub fn answer(&self, query: &CallsQuery) -> Result<RpcResult, Error> {
+        let machine = self.router.find_local(&query.machine)?;
+        let replica = machine.replica().filter(|replica| replica.group.0 == query.group);
+        let replica = replica.ok_or_else(|| Error::Unavailable("the replica is not open".into()))?;
+        Ok(RpcResult::Calls(Box::new(match &query.after {
+            None => replica.calls.figures.read(),
+            Some(position) => {
+                let after = (Index(position.index), position.at_node(self.router.id().0));
+                let log = replica.calls.read_log(after, replica.read_state().applied.index);
+                CallsAnswer { log, ..CallsAnswer::default() }
+            }
+        })))
+    }
+
+    async fn ask_all(&self, record: &MachineRecord, after: Option<CallLogPosition>) -> Vec<ReplicaAnswer> {
+        let query = CallsQuery { machine: record.name.clone(), group: record.group, after };
+        let asked = Vec::from_iter(record.replicas.iter().map(|replica| self.ask(replica.node(), &query)));
+        join_all(asked).await
+    }
+
+    async fn ask(&self, node: NodeId, query: &CallsQuery) -> ReplicaAnswer {
+        let result = match node == self.router.id() {
+            true => self.answer(query),
+            false => self.router.ask(node, RpcMethod::Calls(Box::new(query.clone())), ANSWER_TIMEOUT).await,
+        };
+        let answer = if let Ok(RpcResult::Calls(answer)) = result { Some(*answer) } else { None };
+        ReplicaAnswer { node, name: self.catalog.node_name(node), answer }
+    }
+}
