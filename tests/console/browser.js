@@ -173,12 +173,44 @@ describe("the console", () => {
     cli("kv put shape square");
     await see("square", row("shape").first());
     assert.deepEqual(await page.locator("tbody .badge").allTextContents(), ["put", "delete", "put"]);
+    cli(`kv put shape ${"oval-".repeat(100)}end`);
+    const long = page.getByText(/oval-end$/);
+    assert.ok(await long.evaluate((text) => text.scrollWidth <= Math.min(text.clientWidth, innerWidth)));
     await inspect("events");
     await open("machines");
     const metrics = async () => (await fetch(`${origin}/metrics`)).text();
     for (const end = Date.now() + TIMEOUT_MS; !/^statehouse_watches 0$/m.test(await metrics()); ) {
       assert.ok(Date.now() < end, "the watch stays open");
     }
+  });
+
+  it("shows the figures of functions, and follows the log", async () => {
+    const guest = path.join(__dirname, "../../guests/visitors/visitors.component.wasm");
+    cli(`machine create hall --module ${guest}`);
+    const say = (text) => apply("hall", JSON.stringify({ say: { text } }));
+    const lines = () => region("Log").locator(".lines").allTextContents();
+    say(`${MARKUP}\u202e\u001b[2J`);
+    await open("machines/hall/calls");
+    await see(`${MARKUP}\\u{202e}\\u{1b}[2J`, row("command say"));
+    assert.equal(await page.locator("main img, main b").count(), 0);
+    for (const name of ["refuse", "crash"]) assert.throws(() => cli(`call hall ${name}`));
+    cli("call hall echo anybody");
+    await see("anybody", row("query echo"));
+    await see("echo", region("Functions"));
+    const cells = (rows) => rows.map((row) => [...row.cells].slice(0, 5).map((cell) => cell.textContent));
+    const figures = await region("Functions").locator("tbody tr").evaluateAll(cells);
+    assert.deepEqual(figures.map(String).slice(0, 4), [
+      "crash,command,1,0,1", "echo,query,1,0,0", "refuse,command,1,1,0", "say,command,1,0,0",
+    ]);
+    await inspect("calls");
+    await click("Pause");
+    say("later");
+    for (let polls = 0; polls < 3; polls++) await page.waitForResponse("**/Calls/ReadLog");
+    assert.equal((await lines()).length, 3);
+    await click("Resume");
+    assert.equal((await lines())[0], "later");
+    await fill("Filter", "Crash");
+    assert.match((await lines()).join("|"), /^panicked at \S+lib\.rs:\d+[^|]+$/);
   });
 
   it("lists leases with their keys, and sessions", async () => {
@@ -575,6 +607,18 @@ describe("the console", () => {
     await reader.reload();
     await see("running", reader);
     await reader.close();
+  });
+
+  it("lists users and roles", async () => {
+    cli("role add guests");
+    cli("role grant guests call --machine hall --function echo");
+    cli("auth anonymous guests");
+    await open("users");
+    await see("readers", row("ann"));
+    await see("read kv: from user/ to user0", region("Roles"));
+    await see("call hall: echo", row("guests"));
+    await see("Callers without a token have the role guests.");
+    await inspect("users");
   });
 
   it("says when nodes are gone", async () => {

@@ -31,8 +31,10 @@ use super::socket::ClientInfo;
 use crate::proto::DESCRIPTORS;
 
 /// The methods that the page calls, by service. No others are served.
-const METHODS: [(&str, &[&str]); 10] = [
+const METHODS: [(&str, &[&str]); 12] = [
+    ("Calls", &["ReadLog", "GetFigures"]),
     ("Commands", &["Apply", "Query"]),
+    ("Issuers", &["List"]),
     ("Leases", &["List", "Get"]),
     ("Machines", &["List", "Get", "Replicas", "Create"]),
     ("Members", &["List"]),
@@ -40,19 +42,20 @@ const METHODS: [(&str, &[&str]); 10] = [
     ("Nodes", &["Status", "Survey"]),
     ("Outboxes", &["List", "Retry", "Drop", "Pause", "Resume"]),
     ("Tables", &["Describe", "List", "Read", "Put", "Delete"]),
-    ("Users", &["WhoAmI", "Login"]),
+    ("Users", &["WhoAmI", "Login", "List", "ListRoles"]),
     ("Watches", &["Watch"]),
 ];
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The path, type and content of each file of the page.
-const FILES: [(&str, &str, &str); 14] = [
+const FILES: [(&str, &str, &str); 16] = [
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("/console/style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
     ("/console/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
     ("/console/api.js", SCRIPT, include_str!("page/api.js")),
     ("/console/bytes.js", SCRIPT, include_str!("page/bytes.js")),
+    ("/console/calls.js", SCRIPT, include_str!("page/calls.js")),
     ("/console/cluster.js", SCRIPT, include_str!("page/cluster.js")),
     ("/console/functions.js", SCRIPT, include_str!("page/functions.js")),
     ("/console/machine.js", SCRIPT, include_str!("page/machine.js")),
@@ -60,6 +63,7 @@ const FILES: [(&str, &str, &str); 14] = [
     ("/console/modules.js", SCRIPT, include_str!("page/modules.js")),
     ("/console/plot.js", SCRIPT, include_str!("page/plot.js")),
     ("/console/tables.js", SCRIPT, include_str!("page/tables.js")),
+    ("/console/users.js", SCRIPT, include_str!("page/users.js")),
     ("/console/values.js", SCRIPT, include_str!("page/values.js")),
     ("/console/widgets.js", SCRIPT, include_str!("page/widgets.js")),
 ];

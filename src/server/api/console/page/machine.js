@@ -5,6 +5,7 @@ import {
   deleteRequest, deletedCount, fromBase64, fromHex, keyValue, preview, printable, putRequest, rangeRequest,
   rangeResponse, toBase64, toHex, utf8,
 } from "./bytes.js";
+import { calls } from "./calls.js";
 import { machineState } from "./cluster.js";
 import { functionForms } from "./functions.js";
 import { plot } from "./plot.js";
@@ -19,6 +20,8 @@ const PAGE_ROWS = 50;
 // The outbox shows two tables at once.
 const OUTBOX_PAGE_ROWS = 20;
 const EVENTS_MAX = 200;
+// The list has this much of an event's key and of its value.
+const EVENT_BYTES_MAX = 4096;
 // How many past revisions the list of events begins with.
 const RECENT_REVISIONS = 100;
 const REDRAW_DELAY_MS = 200;
@@ -32,6 +35,7 @@ export async function machineView(signal, name, tab, item) {
   const tabs = [
     ["", "Overview", overview],
     isKv ? ["keys", "Keys", keys] : ["tables", "Tables", tables],
+    ...(isKv ? [] : [["calls", "Calls and log", calls]]),
     ["events", "Events", events],
     ["leases", "Leases and sessions", leases],
     ...(machine.outbox ? [["outbox", "Outbox", outbox]] : []),
@@ -194,13 +198,13 @@ function events({ name, isKv, signal }) {
     if (isPaused) return;
     list.show(latest.toReversed().map(({ revision, timeMs, isPut, key, value }) => [
       count(revision), dateTime(timeMs), isPut ? badge("good", "put") : badge("warning", "delete"),
-      code(key), code(value),
+      div("lines", key), div("lines", value),
     ]));
   }
   function receive({ revision, timeMs }, received) {
     for (const event of received) {
-      const [key, bytes] = [preview(fromBase64(event.key)), fromBase64(event.value)];
-      const value = preview(isKv ? keyValue(bytes).value : bytes);
+      const [key, bytes] = [printable(fromBase64(event.key), EVENT_BYTES_MAX), fromBase64(event.value)];
+      const value = printable(isKv ? keyValue(bytes).value : bytes, EVENT_BYTES_MAX);
       latest.push({ revision, timeMs, isPut: event.kind === "EVENT_KIND_PUT", key, value });
     }
     latest = latest.slice(-EVENTS_MAX);

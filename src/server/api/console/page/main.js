@@ -5,6 +5,7 @@ import { call } from "./api.js";
 import { clusterView, machinesView } from "./cluster.js";
 import { machineView } from "./machine.js";
 import { modulesView } from "./modules.js";
+import { usersView } from "./users.js";
 import { button, div, field, form, heading, input, message, submit } from "./widgets.js";
 
 const [main, account, theme] = ["main", "#account", "#theme"].map((name) => document.querySelector(name));
@@ -49,6 +50,7 @@ function logOut() {
 
 function contentOf(signal, section, name, tab, item = "") {
   if (section === "modules") return modulesView(signal);
+  if (section === "users") return usersView();
   if (section !== "machines") return clusterView(signal);
   if (!name) return machinesView(signal);
   return machineView(signal, decodeURIComponent(name), tab, decodeURIComponent(item));

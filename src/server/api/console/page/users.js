@@ -1,0 +1,50 @@
+// The view of the cluster's users and roles, and of the issuers of end users. It changes nothing.
+
+import { call } from "./api.js";
+import { fromBase64, preview, utf8 } from "./bytes.js";
+import { card, dateTime, div, heading, hint, message, pagedTable, table } from "./widgets.js";
+
+const PAGE_ROWS = 50;
+// The right `call` has no name in the API. The key of its grant is the function.
+const CALL_RIGHT = 11;
+
+const text = (value) => preview(utf8(value));
+const names = (list) => (list.length ? div("wrapped", list.map(text).join(", ")) : undefined);
+
+function grantText({ right, machine, key, rangeEnd }) {
+  const name = right === CALL_RIGHT ? "call" : String(right).replace("RIGHT_", "").toLowerCase();
+  const [first, end] = [key, rangeEnd].map((bytes) => preview(fromBase64(bytes)));
+  const keys = end ? `from ${first} to ${atob(rangeEnd) === "\0" ? "the end" : end}` : first;
+  return `${name} ${text(machine)}${keys && `: ${keys}`}`;
+}
+
+// A table of the list `member` in the answers of `method`, which has pages by name.
+function byName(method, member, columns, row) {
+  const list = pagedTable(columns, "None.", async (after) => {
+    const page = await call(method, { after, limit: PAGE_ROWS });
+    return { rows: page[member].map(row), next: page.more && page[member].at(-1).name };
+  });
+  list.restart();
+  return list;
+}
+
+export async function usersView() {
+  const [{ enabled }, access] = await Promise.all([call("Users/WhoAmI"), call("Issuers/List")]);
+  const users = byName("Users/List", "users", ["Name", "Roles", "Password", "Created"], (user) => [
+    text(user.name), names(user.roles), user.hasPassword ? "yes" : "no", dateTime(user.createdAtMs),
+  ]);
+  const roles = byName("Users/ListRoles", "roles", ["Name", "Rights"], ({ name, grants }) => [
+    text(name), div("lines", name === "root" ? "all" : grants.map(grantText).join("\n")),
+  ]);
+  const issuers = table(["Issuer", "URL", "Audiences", "Roles", "Claims"], "No issuers.");
+  issuers.show(access.issuers.map((issuer) => [
+    text(issuer.name), text(issuer.url), ...[issuer.audiences, issuer.roles, issuer.claims].map(names),
+  ]));
+  const role = access.anonymous?.role;
+  const anonymous = hint(`Callers without a token have ${role ? `the role ${text(role)}` : "no role"}.`);
+  const disabled = "Users are disabled: clients need no token until you run `statehouse auth enable`.";
+  return [
+    heading("Users"), ...(enabled ? [] : [message("warning", disabled)]),
+    card("Users of the cluster", users), card("End users", anonymous, issuers), card("Roles", roles),
+  ];
+}
