@@ -57,7 +57,7 @@ export function describedAtImport(error) {
   if (!(error instanceof Error) || error instanceof Unsupported) return described(error);
   const frames = framesOf(String(error.stack), JSON.parse(ORIGINS));
   // If the library of a typed machine throws, the mistake is in its caller.
-  const frame = frames.find(({ position }) => !position.startsWith("statehouse/"));
+  const frame = frames.find(({ position }) => !/(^|^src\/|node_modules\/)statehouse\//.test(position));
   return `${frame ? `${frame.position}: ` : ""}${error.name}: ${error.message}`;
 }
 

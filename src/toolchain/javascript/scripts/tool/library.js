@@ -1,12 +1,11 @@
-// Finds the host's interfaces that a typed project's copy of the guest library needs.
+// Finds the guest library of a typed project, and the host's interfaces that it needs.
 
 import * as fs from "node:fs";
+import { createRequire } from "node:module";
+import { dirname, relative, resolve } from "node:path";
 
-import { locator } from "./origins.js";
+import { FOLDER, locator } from "./origins.js";
 
-const LIBRARY_FOLDER = fs.existsSync("src/statehouse/guest.js") ? "src/statehouse/" : "statehouse/";
-/** The guest library in a typed project. */
-export const LIBRARY = `${LIBRARY_FOLDER}guest.js`;
 const ALWAYS = ["events", "identity", "leases", "store"];
 /**
  * In code without white space: a use of `task`, or one of the properties that lead to the interface `messages`.
@@ -14,27 +13,56 @@ const ALWAYS = ["events", "identity", "leases", "store"];
  */
 const MESSAGES_USE =
   /\btask\d*\b|(?<=[.{,"])(?:with|withVersion|post|postRaw|cancel|sender|timer|outcome)\b|\.(?:index|unique|counted)\(/g;
+/** The optional interfaces, each with the sign of its use. */
+const OPTIONAL = { messages: MESSAGES_USE, profile: /(?<=[.{,"])(?:roles|claims)\b/g };
+
+/** Returns the entry of the installed package `statehouse`, if there is one. */
+function installedLibrary() {
+  try {
+    return createRequire(resolve("package.json")).resolve("statehouse/guest");
+  } catch {
+    return undefined;
+  }
+}
 
 /**
- * Whether the machine or one of its packages may use timers, messages, webhooks, or versions or indexes of tables.
- * @param {{code: string, sourceMap: string}} surveyed
+ * Returns the folder of the guest library: the package if the machine imports that, or else the project's copy.
+ * @param {{sourceMap: string}} surveyed
  */
-function usesMessages({ code, sourceMap }) {
+export function findLibrary({ sourceMap }) {
+  const installed = installedLibrary();
+  /** @type {string[]} */
+  const sources = JSON.parse(sourceMap).sources;
+  if (installed && sources.some((source) => resolve(FOLDER, source) === installed))
+    return `${relative(".", dirname(installed))}/`;
+  return ["src/statehouse/", "statehouse/"].find((folder) => fs.existsSync(`${folder}guest.js`));
+}
+
+/**
+ * Whether the pattern occurs in the machine or one of its packages.
+ * @param {{code: string, sourceMap: string}} surveyed
+ * @param {RegExp} pattern
+ * @param {string} library
+ */
+function uses({ code, sourceMap }, pattern, library) {
   const locate = locator(sourceMap);
   return code.split("\n").some((text, index) =>
-    [...text.matchAll(MESSAGES_USE)].some((use) => {
+    [...text.matchAll(pattern)].some((use) => {
       const file = locate(index + 1, use.index)?.file ?? "";
-      return !file.startsWith(LIBRARY_FOLDER);
+      return !file.startsWith(library);
     }),
   );
 }
 
 /**
- * Returns the interfaces to pass to the library. A machine without `messages` also runs on earlier clusters.
+ * Returns the interfaces to pass to the library. A machine without optional ones also runs on earlier clusters.
  * @param {{code: string, sourceMap: string}} surveyed
+ * @param {string} library
  */
-export function libraryImports(surveyed) {
-  // An earlier copy of the library lacks this file.
-  const hasMessages = fs.existsSync(`${LIBRARY_FOLDER}messages.js`) && usesMessages(surveyed);
-  return hasMessages ? [...ALWAYS, "messages"] : ALWAYS;
+export function libraryImports(surveyed, library) {
+  // An earlier copy of the library lacks their files.
+  const used = Object.entries(OPTIONAL).filter(
+    ([name, pattern]) => fs.existsSync(`${library}${name}.js`) && uses(surveyed, pattern, library),
+  );
+  return [...ALWAYS, ...used.map(([name]) => name)];
 }

@@ -13,7 +13,7 @@ import { parseArgs } from "node:util";
 import { POLYFILLS, bundle, survey } from "./bundle.js";
 import { componentize } from "./componentize.js";
 import { Failure } from "./failure.js";
-import { LIBRARY, libraryImports } from "./library.js";
+import { findLibrary, libraryImports } from "./library.js";
 import { BUNDLE, FOLDER } from "./origins.js";
 import { SPIDERMONKEY, dependenciesOf, readJson } from "./packages.js";
 import { WEB_GLOBALS, polyfillsOf } from "./polyfills.js";
@@ -46,9 +46,10 @@ function specifier(file) {
  * Writes the modules that prepare the globals and then wrap the machine. Returns the path of the entry.
  * @param {Project} project
  * @param {import("../guest/intl.js").Locales} locales
+ * @param {string | undefined} library The folder of the guest library.
  * @param {string[]} imports The interfaces that the library of a typed project needs.
  */
-function writeEntry({ machine, world, isQuickJs, allowsAtImport }, locales, imports) {
+function writeEntry({ machine, world, isQuickJs, allowsAtImport }, locales, library, imports) {
   const setup = [
     `export { engine } from "./guest/${isQuickJs ? "quickjs/engine" : "spidermonkey"}.js";`,
     'import "./guest/guards.js";',
@@ -61,13 +62,13 @@ function writeEntry({ machine, world, isQuickJs, allowsAtImport }, locales, impo
   ];
   const typed = [
     ...imports.map((name) => `import * as ${name} from "statehouse:machine/${name}@0.1.0";`),
-    `import { connect } from ${specifier(LIBRARY)};`,
+    `import { connect } from ${specifier(`${library}guest.js`)};`,
     `const machine = { behavior: connect(module, { ${imports.join(", ")} }) };`,
   ];
   const entry = [
     'import { engine, exportsOf } from "./setup.js";',
     `import * as module from ${specifier(machine)};`,
-    ...(fs.existsSync(LIBRARY) ? typed : ["const machine = module;"]),
+    ...(library ? typed : ["const machine = module;"]),
     `export const { behavior, snapshot } = exportsOf(machine, engine, ${world === "resident"});`,
   ];
   fs.writeFileSync(join(FOLDER, "setup.js"), setup.join("\n"));
@@ -77,14 +78,15 @@ function writeEntry({ machine, world, isQuickJs, allowsAtImport }, locales, impo
 
 /** @param {Project} project */
 async function build(project) {
-  if (project.world === "resident" && fs.existsSync(LIBRARY)) {
+  const surveyed = await survey(project, [...WEB_GLOBALS.keys()]);
+  const library = findLibrary(surveyed);
+  if (project.world === "resident" && library) {
     throw new Failure(
-      `${LIBRARY} keeps its tables in the host's store: set \`world = "stored"\` in statehouse.toml`,
+      `${library}guest.js keeps its tables in the host's store: set \`world = "stored"\` in statehouse.toml`,
     );
   }
-  const surveyed = await survey(project, [...WEB_GLOBALS.keys()]);
   const { files, locales } = await polyfillsOf(project, surveyed);
-  const entry = writeEntry(project, locales, libraryImports(surveyed));
+  const entry = writeEntry(project, locales, library, library ? libraryImports(surveyed, library) : []);
   const bundled = await bundle(project, entry, files);
   fs.writeFileSync(BUNDLE, bundled.code);
   if (!project.isQuickJs) await componentize(project, bundled);
