@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, anyhow, bail};
 
+use crate::library;
 use crate::machine::guest::World;
 use crate::project::{Language, Project};
 use crate::project_build;
@@ -27,7 +28,7 @@ pub fn run(
     allows_at_import: bool,
 ) -> anyhow::Result<Built> {
     let tools = Tools { directory, project, world: project.world.into(), quick, allows_at_import };
-    match project.language {
+    let built = match project.language {
         Language::Rust => tools.rust(),
         Language::Go => tools.go(),
         Language::Js | Language::Ts => tools.javascript(project.language.name()),
@@ -35,7 +36,10 @@ pub fn run(
         Language::C => tools.c(),
         Language::Zig => tools.zig(),
         Language::Other => tools.other(),
-    }
+    };
+    // Also after a failure, whose cause it may be.
+    library::check_selected(directory, project)?;
+    built
 }
 
 pub(super) struct Tools<'a> {

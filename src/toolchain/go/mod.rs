@@ -70,6 +70,8 @@ impl Tools<'_> {
         let mut command = go.command();
         // The tag `statehouse` and `-checklinkname` serve the generator in projects of release 0.2.
         command.args(["build", "-buildmode=c-shared", "-trimpath", "-tags=statehouse,timetzdata"]);
+        // Otherwise each commit of the repository would give another component.
+        command.arg("-buildvcs=false");
         let at_import = if self.allows_at_import { " -X runtime.machineAllowsInitializers=yes" } else { "" };
         command.arg(format!("-ldflags=-w -checklinkname=0 -X runtime.machineAllowed={allowed}{at_import}"));
         command.arg("-overlay").arg(overlay.write(&folder)?).arg("-o").arg(&core).arg(".");

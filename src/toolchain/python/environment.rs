@@ -55,6 +55,14 @@ impl Environment {
         editable.extend(copy_hooked(tools, &root, &site)?);
         Ok(Environment { root: Some(root), site_packages: vec![site], editable, how_to_add })
     }
+
+    /// The version of the installed library for typed machines.
+    pub fn library_version(&self) -> Option<String> {
+        self.site_packages.iter().flat_map(|site| list(site)).find_map(|folder| {
+            let name = folder.file_name()?.to_str()?;
+            name.strip_prefix("statehouse-")?.strip_suffix(".dist-info").map(str::to_owned)
+        })
+    }
 }
 
 /// Selects an environment that the build has not installed.

@@ -18,7 +18,7 @@ const MESSAGES_MEMBERS: &str = "@task .task @remote .remote .after .at .every .c
 const MESSAGES_OPTIONS: [&str; 3] = ["index", "unique", "counted"];
 
 /// Returns the names of the optional imports that the project and its editable packages use.
-pub(super) fn used(directory: &Path, editable: &[PathBuf]) -> Vec<&'static str> {
+pub(super) fn used(directory: &Path, editable: &[PathBuf], is_typed: bool) -> Vec<&'static str> {
     let is_python = |file: &PathBuf| file.extension().is_some_and(|extension| extension == "py");
     let is_of_library = |file: &PathBuf| {
         file.strip_prefix(directory).is_ok_and(|relative| relative.iter().any(|part| part == LIBRARY))
@@ -33,7 +33,7 @@ pub(super) fn used(directory: &Path, editable: &[PathBuf]) -> Vec<&'static str> 
     // The import of the machine reports the files that cannot be read.
     let sources: Vec<String> = own.iter().filter_map(|file| std::fs::read_to_string(file).ok()).collect();
     let used = OPTIONAL_IMPORTS.iter().filter(|import| {
-        (!library.is_empty() && library_uses(import.name, &sources))
+        ((is_typed || !library.is_empty()) && library_uses(import.name, &sources))
             || sources.iter().any(|source| uses_bindings(source, import.name, import.functions))
     });
     used.map(|import| import.name).collect()
@@ -41,14 +41,22 @@ pub(super) fn used(directory: &Path, editable: &[PathBuf]) -> Vec<&'static str> 
 
 /// Removes the optional imports that are not `used` from the worlds of a contract.
 pub(super) fn narrow(contract: &str, used: &[&str]) -> String {
-    let unused = OPTIONAL_IMPORTS.iter().filter(|import| !used.contains(&import.name));
-    unused.fold(contract.to_owned(), |text, import| text.replace(&format!("import {};", import.name), ""))
+    unused(used).iter().fold(contract.to_owned(), |text, name| text.replace(&format!("import {name};"), ""))
+}
+
+/// Returns the names of the other optional imports.
+pub(super) fn unused(used: &[&str]) -> Vec<&'static str> {
+    OPTIONAL_IMPORTS.iter().map(|import| import.name).filter(|name| !used.contains(name)).collect()
 }
 
 /// Whether the library needs an import for a typed machine with these sources.
 fn library_uses(import: &str, sources: &[String]) -> bool {
     let has_member = |source: &String| MESSAGES_MEMBERS.split(' ').any(|member| mentions(source, member));
-    import != "messages" || sources.iter().any(|source| has_member(source) || may_declare_index(source))
+    match import {
+        "messages" => sources.iter().any(|source| has_member(source) || may_declare_index(source)),
+        "profile" => sources.iter().any(|source| mentions(source, ".roles") || mentions(source, ".claims")),
+        _ => true,
+    }
 }
 
 /// Whether a call of `Table` has one of the `MESSAGES_OPTIONS`, or unpacks its options.
@@ -115,7 +123,7 @@ mod tests {
             std::fs::create_dir_all(file.parent().unwrap()).unwrap();
             std::fs::write(file, text).unwrap();
         }
-        used(folder.path(), &[])
+        used(folder.path(), &[], false)
     }
 
     #[test]
@@ -141,6 +149,7 @@ mod tests {
     #[test]
     fn a_typed_machine_imports_messages_only_if_it_uses_them() {
         let project = Sdk::Python.project();
+        assert_eq!(used_with(&project, "'admin' in ctx.roles"), ["identity", "profile"]);
         for source in ["", "ctx.attach(lease, key)", "t = Table('index', key=int, value=int)\nindex = 0"] {
             assert_eq!(used_with(&project, source), ["identity"], "{source}");
         }

@@ -23,6 +23,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use self::environment::Environment;
+use crate::library;
 use crate::python::quick::QuickBuild;
 use crate::terminal::output;
 use crate::tools::Tools;
@@ -56,6 +57,12 @@ struct Report {
 impl Tools<'_> {
     pub(super) fn python(&self) -> anyhow::Result<PathBuf> {
         let mut environment = Environment::prepare(self)?;
+        if self.project.typed
+            && !library::has_copy(self.directory)
+            && let Some(version) = environment.library_version()
+        {
+            library::check_version(&version)?;
+        }
         let own = environment.root.iter().map(|root| root.join("bin"));
         let tool = crate::tools::find("componentize-py", own)
             .map_or_else(|| installer::cached_componentize(self), Ok)?;
@@ -97,9 +104,10 @@ impl Tools<'_> {
         for (name, text) in RUNTIME {
             write(&scratch.join("statehouse_runtime").join(name), text)?;
         }
-        let folders = self.write_python_settings(&scratch, environment)?;
+        let used = imports::used(self.directory, &environment.editable, self.project.typed);
+        let folders = self.write_python_settings(&scratch, environment, &used)?;
         let component = self.scratch("machine.wasm")?;
-        let (contract, world) = self.python_world(environment)?;
+        let (contract, world) = self.python_world(&used)?;
 
         let report = scratch.join("report.json");
         write(&report, "")?;
@@ -119,17 +127,19 @@ impl Tools<'_> {
     }
 
     /// Returns the folder of the contract and the name of the world, which has only those optional imports
-    /// that the project uses.
-    fn python_world(&self, environment: &Environment) -> anyhow::Result<(PathBuf, &'static str)> {
+    /// that the project uses. A quick build has all, so that its base lasts, and hides the others.
+    fn python_world(&self, used: &[&str]) -> anyhow::Result<(PathBuf, &'static str)> {
         let (own, extended) = (self.directory.join("wit"), self.world.extended_name());
         let contract = std::fs::read_to_string(own.join("machine.wit")).unwrap_or_default();
-        let used = imports::used(self.directory, &environment.editable);
         // Projects of earlier releases have a contract without the extended world.
-        if used.is_empty() || !contract.contains(extended) {
+        if (used.is_empty() && !self.quick) || !contract.contains(extended) {
             return Ok((own, self.world.name()));
         }
+        if self.quick {
+            return Ok((own, extended));
+        }
         let narrowed = self.scratch("contract")?;
-        write(&narrowed.join("machine.wit"), imports::narrow(&contract, &used))?;
+        write(&narrowed.join("machine.wit"), imports::narrow(&contract, used))?;
         Ok((narrowed, extended))
     }
 
@@ -138,6 +148,7 @@ impl Tools<'_> {
         &self,
         scratch: &Path,
         environment: &Environment,
+        used: &[&str],
     ) -> anyhow::Result<Vec<PathBuf>> {
         let mut folders = vec![self.directory.to_owned(), scratch.to_owned()];
         let mut mount = |folder: PathBuf| {
@@ -159,12 +170,15 @@ impl Tools<'_> {
         let settings = json!({
             "machine": machine,
             "strict": self.project.strict,
+            "unused_imports": imports::unused(used),
             "sources": sources,
             "packages": packages,
             "time_zones": time_zones::copy(&scratch.join("time-zones"))?,
             "how_to_add": environment.how_to_add,
         });
         write(&scratch.join("settings.json"), settings.to_string())?;
+        // For `inputs`, which gives no fingerprint if a path is not UTF-8.
+        write(&scratch.join("folders.json"), serde_json::to_vec(&folders).unwrap_or_default())?;
         Ok(folders)
     }
 

@@ -50,7 +50,11 @@ impl Tools<'_> {
         if self.quick {
             command.envs(QUICK_PROFILE);
         }
-        let core = read(&self.run_cargo(&mut command, &manifest)?)?;
+        let built = self.run_cargo(&mut command, &manifest)?;
+        // Cargo's list of the sources, for `inputs`. An empty one gives no fingerprint.
+        let sources = std::fs::read(built.with_extension("d")).unwrap_or_default();
+        project_build::write(&self.scratch("core.d")?, &sources)?;
+        let core = read(&built)?;
         unsupported::check(&core, self.directory, self.project)?;
         // Once the lock is released, another project may replace cargo's file.
         let copy = self.scratch("core.wasm")?;

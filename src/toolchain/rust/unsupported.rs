@@ -9,6 +9,7 @@ use wasmparser::{Parser, Payload};
 
 use crate::origin;
 use crate::project::Project;
+use crate::terminal::output;
 
 /// The message with which the standard library's clocks panic. The linker keeps it only if they are called.
 const CLOCK_PANIC: &[u8] = b"time not implemented on this platform";
@@ -17,6 +18,10 @@ const SLEEP_PANIC: &[u8] = b"can't sleep";
 const SLEEP_FILE: &[u8] = b"unsupported";
 /// The usual ways to reach them, for finding the line in the project.
 const CLOCK_CALLS: &[&str] = &["::now()", "::now_utc()", "::now_v7()", ".elapsed()"];
+
+/// The linker keeps this message only in a program that prints.
+const PRINT_PANIC: &[u8] = b"failed printing to";
+const PRINT_CALLS: &[&str] = &["println!", "print!", "dbg!"];
 
 /// The setting in `[package.metadata.statehouse]` for programs that contain such a call but never make it.
 const ALLOW_TIME: &str = "allow-std-time";
@@ -88,7 +93,7 @@ impl Need {
 
 /// Checks the core module of the project in `directory` for calls that can only fail.
 pub fn check(core: &[u8], directory: &Path, project: &Project) -> anyhow::Result<()> {
-    let (mut reads_clock, mut sleeps) = (false, false);
+    let (mut reads_clock, mut sleeps, mut prints) = (false, false, false);
     for payload in Parser::new(0).parse_all(core) {
         match payload.context("the core module cannot be read")? {
             Payload::ImportSection(section) => {
@@ -105,11 +110,18 @@ pub fn check(core: &[u8], directory: &Path, project: &Project) -> anyhow::Result
                 for segment in section.into_iter().flatten() {
                     let has = |text: &[u8]| segment.data.windows(text.len()).any(|part| part == text);
                     reads_clock |= has(CLOCK_PANIC);
+                    prints |= has(PRINT_PANIC);
                     sleeps |= has(SLEEP_PANIC) && has(SLEEP_FILE);
                 }
             }
             _ => {}
         }
+    }
+    if prints && let Some(place) = origin::line_with(&directory.join("src"), PRINT_CALLS, directory) {
+        output::notice(format_args!(
+            "warning: {place}: Rust discards what a machine prints: for a line in `statehouse machine logs`, \
+             call `log(level, message)` of the context or the view"
+        ));
     }
     let (function, calls, remedy) = match (reads_clock, sleeps) {
         (false, false) => return Ok(()),

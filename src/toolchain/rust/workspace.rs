@@ -76,7 +76,7 @@ impl CargoWorkspace {
                 text::file(&used.path.as_ref()?.join("Cargo.toml")).ok()?.parse().ok()?;
             library.get("features")?.get("strict").cloned()
         };
-        uses.clone().any(|used| offered(used).is_some())
+        uses.clone().any(|used| used.path.is_none() || offered(used).is_some())
             && !uses.any(|used| used.features.iter().any(|name| name == "strict"))
     }
 

@@ -105,6 +105,8 @@ fn a_quick_build_of_python_behaves_like_a_full_build() {
         project.write("machine.py", &format!("{line}\n{MACHINE}"));
         project.build().failed(1, &["machine.py", part]);
     }
+    project.write("machine.py", &format!("from wit_world.imports import messages\n{MACHINE}"));
+    project.build().ok();
     assert_eq!(project.tool_runs(), 1, "only the base needs componentize-py");
     assert!(!project.0.join("tally.component.wasm").exists());
 

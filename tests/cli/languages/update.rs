@@ -29,7 +29,9 @@ fn a_released_library_is_reported_and_becomes_that_of_a_new_project() {
         append(&project, &file, "mine");
         run(&["update"]).failed(1, &["nothing was changed", &format!(":\n  {file}\n--force")]);
         write_file(&project, &file, text.replace('\n', "\r\n"));
-        assert_has(run(&["update"]).ok(), &[&format!("replaced  {file}")]);
+        let planned = run(&["update", "--dry-run"]);
+        assert_has(planned.ok(), &[&format!("replaced  {file}")]);
+        assert_eq!(run(&["update"]).ok(), planned.ok());
 
         let parent = directory();
         let new = new_typed_project(parent.path(), language);
@@ -37,4 +39,31 @@ fn a_released_library_is_reported_and_becomes_that_of_a_new_project() {
         assert_eq!(run(&["update"]).ok(), "");
         assert!(!run(&["build"]).stderr.contains("warning"), "{language}");
     }
+}
+
+#[test]
+fn the_projects_of_an_application_get_the_files_that_they_lack_unless_one_has_edits() {
+    let application = directory();
+    let root = application.path();
+    let run = |arguments: &[&str]| finish(program().arg("module").args(arguments).current_dir(root));
+    let mut machines = String::new();
+    for name in ["cloned", "depending", "edited"] {
+        run(&["new", name, "--lang", "python", "--typed"]).ok();
+        machines += &format!("[machines.{name}]\npath = '{name}'\n");
+    }
+    write_file(root, "statehouse.toml", machines);
+    for folder in ["cloned/statehouse", "cloned/wit", "depending/statehouse", "depending/wit"] {
+        std::fs::remove_dir_all(root.join(folder)).unwrap();
+    }
+    write_file(root, "depending/requirements.txt", "./statehouse-0.4.0-py3-none-any.whl");
+    append(root, "edited/statehouse/table.py", "mine");
+
+    run(&["update"]).failed(1, &["edited have local edits"]);
+    run(&["build", "cloned"]).failed(1, &["`statehouse module update cloned` writes it"]);
+    assert_has(
+        run(&["update", "--force"]).ok(),
+        &["added     cloned/statehouse/table.py", "added     depending/wit/machine.wit", "replaced  edited/"],
+    );
+    assert!(!root.join("depending/statehouse").exists());
+    assert_eq!(run(&["update"]).ok(), "");
 }

@@ -12,7 +12,7 @@ use clap::Args;
 use serde_json::json;
 
 use crate::cli::atomic_file::replace;
-use crate::cli::{Global, output};
+use crate::cli::{Global, application, output};
 use crate::id::Digest;
 use crate::toolchain::generate::Sdk;
 use crate::toolchain::project::{Language, Project};
@@ -23,6 +23,11 @@ const RELEASED: &str = include_str!("released.txt");
 /// The starts of the paths of a library, with its contract and its bindings.
 const LIBRARY_PATHS: [&str; 6] =
     ["statehouse/", "statehouse-guest/", "wit/", "gen/", "exports_wasm.go", "machine/exports_wasm.go"];
+const CONTRACT: &str = "wit/machine.wit";
+/// The files in which a project of Python or JavaScript may name the library as a package.
+const MANIFESTS: [&str; 4] = ["requirements.txt", "pyproject.toml", "Pipfile", "package.json"];
+const NO_COPY: &str = "the project has no copy of a guest library";
+const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The start of the imports of a project's own packages in the templates for Go.
 const GO_IMPORT: &str = "\"example.com/machine-name/";
 /// The file that a project has during an update.
@@ -34,38 +39,55 @@ const UNFINISHED: &str = ".statehouse-update";
         tests afterwards.\n\n\
         Examples:\n  \
         statehouse module update\n  \
+        statehouse module update --dry-run\n  \
         statehouse module update bank --force")]
 pub struct UpdateLibrary {
-    /// The project's folder
+    /// The folder of a project, or of an application with several
     #[arg(default_value = ".")]
     directory: PathBuf,
     /// Also replace the files that you have edited or formatted, and keep each as FILE.orig
     #[arg(long)]
     force: bool,
+    /// Print the changes, and make none
+    #[arg(long)]
+    dry_run: bool,
 }
 
 impl UpdateLibrary {
     pub fn run(self, global: &Global) -> anyhow::Result<()> {
-        let project = Project::of(&self.directory)?;
-        let _lock = crate::toolchain::project_build::lock(&self.directory);
-        let library = LibraryCopy::of(&self.directory, &project)?;
-        let changes =
-            library.as_ref().map(|library| library.update(self.force)).transpose()?.unwrap_or_default();
-        if global.json {
-            let files = changes.iter().map(|(path, change)| json!({ "path": path, "change": change.name() }));
-            return Ok(output::json(&json!({ "files": Vec::from_iter(files) }))?);
+        let folders = application::project_folders(&self.directory)?;
+        // An edit in any project stops the update of all.
+        let mut planned = Vec::new();
+        for folder in &folders {
+            let library = LibraryCopy::of(folder, &Project::of(folder)?)?;
+            let changes = library.as_ref().map(|library| library.plan(self.force)).transpose()?;
+            planned.push((folder, library, changes.unwrap_or_default()));
         }
-        for (path, change) in &changes {
-            output::line(format_args!("{:8}  {path}", change.name()))?;
-        }
-        output::notice(match library {
-            None => "the project has no copy of a guest library",
-            Some(_) if changes.is_empty() => "the project's library is up to date",
-            Some(_) if self.directory.join("vendor/modules.txt").exists() => {
-                "next: run `go mod vendor` and the project's tests, and build it again"
+        let mut files = Vec::new();
+        for (folder, library, mut changes) in planned {
+            let mut summary = NO_COPY.to_owned();
+            if let Some(library) = library {
+                if !self.dry_run {
+                    let _lock = crate::toolchain::project_build::lock(folder);
+                    changes = library.update(self.force)?;
+                }
+                summary = library.summary(&changes, self.dry_run);
             }
-            Some(_) => "next: run the project's tests, and build it again",
-        });
+            for (path, change) in changes {
+                let path = folder.strip_prefix(&self.directory).unwrap_or(folder).join(path);
+                files.push(json!({ "path": path.display().to_string(), "change": change.name() }));
+                if !global.json {
+                    output::line(format_args!("{:8}  {}", change.name(), path.display()))?;
+                }
+            }
+            if !global.json {
+                let place = if folders.len() > 1 { format!("{}: ", folder.display()) } else { String::new() };
+                output::notice(format_args!("{place}{summary}"));
+            }
+        }
+        if global.json {
+            output::json(&json!({ "files": files }))?;
+        }
         Ok(())
     }
 }
@@ -77,14 +99,20 @@ pub fn check(directory: &Path, project: &Project) -> anyhow::Result<()> {
         !directory.join(UNFINISHED).exists(),
         "the update of the project's library was interrupted: run `{command}` again"
     );
-    if let Some(library) = LibraryCopy::of(directory, project)?
-        && library.is_outdated()?
-    {
+    let Some(library) = LibraryCopy::of(directory, project)? else { return Ok(()) };
+    let folder = library.folder.display();
+    ensure!(
+        library.is_only_contract() || directory.join(&library.folder).is_dir(),
+        "the project lacks {folder}/, its copy of the guest library: `{command}` writes it"
+    );
+    if library.is_outdated()? {
+        let subject = match library.is_only_contract() {
+            true => format!("{CONTRACT} is the contract"),
+            false => format!("{folder}/ is the guest library"),
+        };
         output::notice(format_args!(
-            "warning: {}/ is the guest library of an earlier release, without the corrections and checks \
-             of {}: `{command}` replaces it",
-            library.folder.display(),
-            env!("CARGO_PKG_VERSION")
+            "warning: {subject} of an earlier release, without the corrections and checks of {VERSION}: \
+             `{command}` replaces it"
         ));
     }
     Ok(())
@@ -132,21 +160,57 @@ impl<'a> LibraryCopy<'a> {
             _ => return Ok(None),
         };
         let places = [PathBuf::from(folder), Path::new("src").join(folder)];
-        let Some(folder) = places.into_iter().find(|place| directory.join(place).is_dir()) else {
+        let present = places.into_iter().find(|place| directory.join(place).is_dir());
+        if present.is_none() && matches!(sdk, Sdk::Rust | Sdk::Go) {
             return Ok(None);
-        };
+        }
+        // A project may keep both the copy and the contract out of version control.
+        let has_copy = present.is_some() || !(directory.join(CONTRACT).exists() || names_package(directory));
+        let starts: &[&str] = if has_copy { &LIBRARY_PATHS } else { &[CONTRACT] };
+        let is_included = |path: &str| starts.iter().any(|start| path.starts_with(start));
+        let folder = present.unwrap_or_else(|| folder.into());
         let mut current = BTreeMap::from_iter(sdk.project());
-        current.retain(|path, _| LIBRARY_PATHS.iter().any(|start| path.starts_with(start)));
+        current.retain(|path, _| is_included(path));
         let mut released: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for line in RELEASED.lines() {
             if let [_, of_language, path, digest] = line.split(' ').collect::<Vec<_>>()[..]
                 && of_language == language
+                && is_included(path)
             {
                 released.entry(path).or_default().push(digest);
             }
         }
         let go_import = if sdk == Sdk::Go { go_import(directory)? } else { GO_IMPORT.to_owned() };
         Ok(Some(LibraryCopy { directory, folder, current, released, go_import }))
+    }
+
+    /// Whether the project has the library itself from elsewhere, such as a package.
+    fn is_only_contract(&self) -> bool {
+        self.current.keys().all(|path| *path == CONTRACT)
+    }
+
+    /// Describes an update, and the user's next step.
+    fn summary(&self, changes: &[(&str, FileChange)], is_dry_run: bool) -> String {
+        if self.is_only_contract() {
+            return format!(
+                "{NO_COPY}, only {CONTRACT}: depend on version {VERSION} of the package, or create the \
+                 folder {}/ and run this again",
+                self.folder.display()
+            );
+        }
+        let notes = "CHANGELOG.md has the differences under \"Guest libraries\"";
+        let vendor =
+            if self.directory.join("vendor/modules.txt").exists() { "`go mod vendor` and " } else { "" };
+        match changes {
+            [] => "the project's library is up to date".to_owned(),
+            _ if is_dry_run => {
+                format!("nothing was changed; this would be the library of {VERSION}: {notes}")
+            }
+            _ => format!(
+                "the library is now that of {VERSION}: {notes}\nnext: run {vendor}the project's tests, and \
+                 build it again"
+            ),
+        }
     }
 
     fn file(&self, path: &str) -> PathBuf {
@@ -199,18 +263,25 @@ impl<'a> LibraryCopy<'a> {
         }))
     }
 
-    fn update(&self, force: bool) -> anyhow::Result<Vec<(&'a str, FileChange)>> {
+    /// Returns the changes of an update, or refuses it because of local edits.
+    fn plan(&self, force: bool) -> anyhow::Result<Vec<(&'a str, FileChange)>> {
         let changes = self.changes()?;
         let edited = changes.iter().filter(|(_, change)| *change == FileChange::ReplaceEdited);
         let edited = Vec::from_iter(edited.map(|(path, _)| *path));
         if !force && !edited.is_empty() {
             bail!(
-                "nothing was changed, because these files have local edits, or are of a later release:\n  \
-                 {}\n--force replaces them, and keeps each as FILE.orig",
+                "nothing was changed, because these files in {} have local edits, or are of a later \
+                 release:\n  {}\n--force replaces them, and keeps each as FILE.orig",
+                std::path::absolute(self.directory)?.display(),
                 edited.join("\n  ")
             );
         }
-        for path in edited {
+        Ok(changes)
+    }
+
+    fn update(&self, force: bool) -> anyhow::Result<Vec<(&'a str, FileChange)>> {
+        let changes = self.plan(force)?;
+        for (path, _) in changes.iter().filter(|(_, change)| *change == FileChange::ReplaceEdited) {
             let kept = self.file(&format!("{path}.orig"));
             let bytes = text::read_file(&self.file(path))?;
             let is_free = !kept.exists() || text::read_file(&kept)? == bytes;
@@ -230,6 +301,21 @@ impl<'a> LibraryCopy<'a> {
         fs::remove_file(&marker).with_context(|| format!("cannot remove {}", marker.display()))?;
         Ok(changes)
     }
+}
+
+/// Whether a manifest names the package `statehouse`.
+fn names_package(directory: &Path) -> bool {
+    MANIFESTS.iter().filter_map(|name| text::file(&directory.join(name)).ok()).any(|manifest| {
+        match serde_json::from_str::<serde_json::Value>(&manifest) {
+            Ok(npm) => {
+                ["dependencies", "devDependencies"].iter().any(|list| npm[list]["statehouse"].is_string())
+            }
+            Err(_) => manifest.lines().any(|line| {
+                !line.starts_with("name")
+                    && line.split('#').next().is_some_and(|code| code.contains("statehouse"))
+            }),
+        }
+    })
 }
 
 fn digest_of(text: &str) -> String {

@@ -8,7 +8,7 @@ import os
 import sys
 from types import ModuleType
 
-from . import bindings, contents, determinism, errors, importer, layout, scan, unsupported
+from . import bindings, contents, determinism, errors, files, importer, layout, scan, unsupported
 
 
 def load() -> dict[str, object]:
@@ -27,12 +27,14 @@ def load() -> dict[str, object]:
         # The modules that only functions import may have declared more tables.
         if find_tables := getattr(exports.get("Behavior"), "statehouse_find_tables", None):
             find_tables()
+        opened = sorted(files.opened)
         contents.add_modules(imported)
     except BaseException as error:
         is_final = isinstance(error, scan.BuildError)
         _report(str(error) if is_final else errors.describe(error, building=True))
         raise
-    _report(None)
+    _report(None, opened=opened, packed=files.packed())
+    files.opened.clear()
     importer.seal()
     determinism.reset()
     # A collection in a fresh instance would otherwise touch, and so copy, every page with an object.
@@ -44,7 +46,11 @@ def load() -> dict[str, object]:
 def _exports(machine: ModuleType) -> dict[str, object]:
     # A typed machine has only functions. Its library dispatches to them.
     if "statehouse" in sys.modules and not hasattr(machine, "Behavior"):
+        # A quick build has all imports, but must fail where a full one would.
+        unused = {f"wit_world.imports.{name}" for name in layout.UNUSED_IMPORTS}
+        hidden = {name: sys.modules.pop(name) for name in sorted(unused & sys.modules.keys())}
         vars(machine)["Behavior"] = importlib.import_module("statehouse.component").behavior_of(machine)
+        sys.modules.update(hidden)
     exports = {}
     for name, wrap in (("Behavior", bindings.behavior), ("Snapshot", bindings.snapshot)):
         if hasattr(importlib.import_module("wit_world.exports"), name):
@@ -56,7 +62,7 @@ def _exports(machine: ModuleType) -> dict[str, object]:
     return exports
 
 
-def _report(error: str | None) -> None:
+def _report(error: str | None, **inputs: list[str]) -> None:
     with open(layout.SCRATCH + "report.json", "w", encoding="utf-8") as file:
         found = {"tolerated": sorted(errors.tolerated), "missing": sorted(errors.missing)}
-        json.dump({"error": error, "warnings": errors.warnings, **found}, file)
+        json.dump({"error": error, "warnings": errors.warnings, **found, **inputs}, file)

@@ -25,6 +25,8 @@ _files: dict[str, tuple[bytes, Entry]] = {}
 _folders: dict[str, list[str]] = {"/": []}
 # Whether the build is over, and the mounted folders are gone.
 sealed = False
+# The paths that the build has opened or looked for.
+opened: set[str] = set()
 
 
 class MissingFileError(UnsupportedError, FileNotFoundError):
@@ -40,6 +42,11 @@ def add(archive: Archive) -> None:
         if entry[0] not in _files:
             _list_in_parent(entry[0])
         _files[entry[0]] = (archive.data, entry)
+
+
+def packed() -> list[str]:
+    """Returns the paths of the archived files of the project and its packages."""
+    return [path for path in _files if layout.is_project(path) or layout.is_package(path)]
 
 
 def _list_in_parent(path: str) -> None:
@@ -183,6 +190,8 @@ def _overlay(original: Callable[..., Any], replacement: Callable[..., Any]) -> C
             sealed or (os.fsdecode(path) + "/").startswith(layout.TIME_ZONES)
         ):
             return replacement(*values, **named)
+        if isinstance(path, str | bytes | os.PathLike) and replacement in (_open, _open_descriptor):
+            opened.add(_absolute(path))
         return original(*values, **named)
 
     return builtin.replacing(original, function)

@@ -16,6 +16,8 @@ with open(SCRATCH + "settings.json", encoding="utf-8") as file:
 MACHINE: str = _settings["machine"]
 # Whether the build refuses doubtful code that earlier releases built.
 IS_STRICT: bool = _settings["strict"]
+# The optional imports that a full build leaves out.
+UNUSED_IMPORTS: list[str] = _settings["unused_imports"]
 # The project and its editable packages, each with the path that messages show for it.
 SOURCES: dict[str, str] = _settings["sources"]
 # The folders of installed packages.
