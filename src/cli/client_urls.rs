@@ -61,7 +61,7 @@ pub fn of_node(listen: &Listen, wanted: &str, bound: SocketAddr) -> anyhow::Resu
     Ok(if listen.tls.is_some() { format!("https://{address}") } else { address })
 }
 
-fn is_loopback(host: &str) -> bool {
+pub fn is_loopback(host: &str) -> bool {
     host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 

@@ -198,3 +198,18 @@ fn a_shared_live_run_appears_once() {
     assert_eq!(columns(&logs(&node, "hall"), &["kind", "function", "text"]), ["live echo hello"]);
     assert_eq!(figures(&node, "hall"), ["echo live 1 0 0"]);
 }
+
+#[test]
+fn a_restart_leaves_a_gap_even_before_the_first_line_of_a_query() {
+    let mut three = ThreeNodes::start_empty(&[]);
+    three.create("hall", &component("visitors"));
+    three.node(0).run(["call", "hall", "say", "hello", "--timeout=120"]).ok();
+    let has_all = || logs(three.node(0), "hall").iter().all(|record| record["level"] != "gap");
+    WAIT.until("all replicas answer", has_all);
+    let mut follow = three.node(0).command(["machine", "logs", "hall", "--follow"]);
+    let follower = LoggedProcess::spawn(&mut follow, directory());
+    WAIT.until("the follower has begun", || follower.read("stdout").contains("hello"));
+    three.kill(1);
+    three.restart(1);
+    WAIT.until("the gap is reported", || follower.read("stdout").contains("n1 has restarted"));
+}

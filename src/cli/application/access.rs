@@ -4,10 +4,11 @@ use statehouse_internal_client::access::{
     self, AnonymousAccess, Issuer, Right, RoleGrant, RoleRecord, StrangerLimits,
 };
 use statehouse_internal_server::oidc;
+use tonic::transport::Uri;
 
 use super::FileUse;
 use super::item::{FileItem, unknown};
-use crate::cli::{Usage, destination, duration, users};
+use crate::cli::{Usage, client_urls, destination, duration, users};
 use crate::client::span;
 use crate::interface::Interface;
 use crate::proto::v1::{DestinationHeader, SetDestinationRequest};
@@ -21,6 +22,8 @@ pub struct AccessSpec {
     pub issuers: Vec<Issuer>,
     /// Each with its place in the file.
     pub destinations: Vec<(String, SetDestinationRequest)>,
+    /// The places of the destinations that have no URL for development.
+    pub left_out: Vec<String>,
     /// The grants of `call`, each with its place in the file.
     calls: Vec<(String, RoleGrant)>,
 }
@@ -35,7 +38,10 @@ impl AccessSpec {
             spec.issuers.push(issuer(name, &item, &spec.roles)?);
         }
         for (name, item) in root.table("destinations")? {
-            spec.destinations.push((item.place(), read_destination(name, &item, machines)?));
+            match read_destination(name, &item, machines)? {
+                Some(request) => spec.destinations.push((item.place(), request)),
+                None => spec.left_out.push(item.place()),
+            }
         }
         Ok(spec)
     }
@@ -168,10 +174,27 @@ fn issuer(name: &str, item: &FileItem, roles: &[RoleRecord]) -> Result<Issuer, U
     Ok(issuer)
 }
 
-fn read_destination(name: &str, item: &FileItem, machines: &[&str]) -> Result<SetDestinationRequest, Usage> {
+/// Whether a URL has a `dev` value, or is a loopback address in the file itself.
+fn suits_development(url: &FileItem) -> Result<bool, Usage> {
+    if url.get("env").is_some() || url.get("file").is_some() {
+        url.allow_keys(&["env", "file", "dev"])?;
+        return Ok(url.get("dev").is_some());
+    }
+    Ok(url.text()?.parse::<Uri>().is_ok_and(|uri| uri.host().is_some_and(client_urls::is_loopback)))
+}
+
+/// `None` if a node for development must not post to it.
+fn read_destination(
+    name: &str,
+    item: &FileItem,
+    machines: &[&str],
+) -> Result<Option<SetDestinationRequest>, Usage> {
     item.allow_keys(&["url", "secret", "machines", "headers", "timeout"])?;
     let (url, secret, _) = (item.require("url")?, item.require("secret")?, item.require("machines")?);
     let machines = item.list("machines", |machine| machine_pattern(machine, machines))?;
+    if item.file.purpose == FileUse::Development && !suits_development(&url)? {
+        return Ok(None);
+    }
     let mut request =
         SetDestinationRequest { name: name.into(), machines, ..SetDestinationRequest::default() };
     if item.file.purpose != FileUse::MachinesOnly {
@@ -183,5 +206,5 @@ fn read_destination(name: &str, item: &FileItem, machines: &[&str]) -> Result<Se
         let timeout = item.optional("timeout", |timeout| timeout.parsed(duration::timeout))?;
         request.timeout_ms = timeout.unwrap_or_default().as_millis() as u64;
     }
-    Ok(request)
+    Ok(Some(request))
 }

@@ -205,8 +205,10 @@ fn read_variable(name: &str, is_development: bool) -> Result<String, String> {
     }
     let Some(value) = std::env::var_os(name).filter(|value| !value.is_empty()) else {
         let names = std::env::vars_os().filter_map(|(other, _)| other.into_string().ok());
+        // Short names resemble each other by chance.
+        let typos = 1..=(name.len() / 5).min(2);
         let similar =
-            Vec::from_iter(names.filter(|other| (1..=2).contains(&strsim::osa_distance(name, other))));
+            Vec::from_iter(names.filter(|other| typos.contains(&strsim::osa_distance(name, other))));
         let remedy = if is_development { "set it, or add a value as `dev = \"...\"`" } else { "set it" };
         // Such a name may be a secret in the wrong place.
         let name = if name.len() >= 16 && name.contains(char::is_lowercase) { "of that name" } else { name };

@@ -69,6 +69,19 @@ impl HookValue {
         Ok(HookValue { bytes: Some(item.text()?.into()), place: item.place(), is_secret })
     }
 
+    /// Checks the value for a typed module without the hook `name`, which accepts no arguments.
+    pub fn check_empty(&self, name: &str) -> Result<(), Usage> {
+        let mut bytes = self.bytes.as_deref().unwrap_or_default().to_vec();
+        bytes.retain(|byte| !byte.is_ascii_whitespace());
+        if bytes.is_empty() || bytes == b"{}" {
+            return Ok(());
+        }
+        Err(Usage(format!(
+            "{}: the module has no hook `{name}`: remove the value, or add the hook",
+            self.place
+        )))
+    }
+
     /// Checks the value against the module's hook, and returns the hook's input.
     pub fn input(&self, hook: Option<&Function>) -> Result<Bytes, Usage> {
         let HookValue { bytes, place, is_secret } = self;

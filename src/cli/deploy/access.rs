@@ -104,6 +104,20 @@ impl AccessState {
         }
     }
 
+    /// Refuses other secrets. The cluster forgets retired ones, so it cannot tell them from new ones.
+    pub fn check_secrets(&self, application: &Application, plan: &mut DeployPlan) {
+        for ((_, wanted), comparison) in application.access.destinations.iter().zip(&self.comparisons) {
+            if comparison.differences.iter().any(|part| part == "secret") {
+                plan.refusals.push(format!(
+                    "the destination {} has a different secret. If a rotation has retired yours, put the \
+                     current one into its variable or file. If yours is new, add it with `statehouse \
+                     destination rotate`, or give --replace-secrets",
+                    wanted.name
+                ));
+            }
+        }
+    }
+
     pub fn plan_destinations(
         &self,
         application: &Application,
@@ -205,7 +219,21 @@ impl AccessState {
 
     pub fn plan_issuers(&self, application: &Application, unlisted: Option<Unlisted>, plan: &mut DeployPlan) {
         let AccessSpec { issuers, roles, .. } = &application.access;
-        // First, because a renamed issuer has the address of its successor.
+        for wanted in issuers {
+            let mut others =
+                self.issuers.iter().filter(|it| it.name != wanted.name && it.has_url(&wanted.url));
+            if let Some(found) =
+                others.find(|it| it.audiences.iter().any(|one| wanted.audiences.contains(one)))
+            {
+                let (old, new) = (&found.name, &wanted.name);
+                plan.refusals.push(format!(
+                    "the issuer {new} has the URL and audience of the issuer {old}. Each user `{old}:ID` \
+                     would become `{new}:ID`, and lose what machines keep under the old name. Call it \
+                     {old} in the file, or first run `statehouse issuer remove {old}`"
+                ));
+                return;
+            }
+        }
         for found in self.issuers.iter().filter(|found| issuers.iter().all(|it| it.name != found.name)) {
             let mut wanted = found.clone();
             wanted.roles.retain(|name| roles.iter().all(|role| role.name != *name));

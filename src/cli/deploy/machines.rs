@@ -76,6 +76,9 @@ impl<'a> MachineTarget<'a> {
     pub fn plan(self, found: Option<&DeployedMachine>, plan: &mut DeployPlan<'a>) -> anyhow::Result<()> {
         let MachineTarget { spec, artifact, .. } = self;
         let Some(found) = found else {
+            if artifact.interface.as_ref().is_some_and(|it| it.init.is_none()) {
+                spec.init.check_empty("init")?;
+            }
             let init = spec.init.input(artifact.interface.as_ref().and_then(|it| it.init.as_ref()))?;
             let step = plan.add("create", "machine", &spec.name, DeployAction::Create(self, init));
             step.details.push(format!("module {}", short(&artifact.module)));
@@ -136,6 +139,9 @@ impl<'a> MachineTarget<'a> {
                 "{name}: this version was undone by the {} at index {}. Correct it, or give --redeploy",
                 entry.cause, entry.index
             ));
+        }
+        if artifact.interface.as_ref().is_some_and(|it| it.upgrade.is_none()) {
+            spec.argument.check_empty("upgrade")?;
         }
         let argument = spec.argument.input(artifact.interface.as_ref().and_then(|it| it.upgrade.as_ref()))?;
         let has_alarm = status.alarm.as_ref().is_some_and(|alarm| alarm.module == artifact.module);

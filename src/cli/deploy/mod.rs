@@ -76,6 +76,9 @@ pub struct Deploy {
     /// How to treat rights that the file does not list [default: refuse to deploy]
     #[arg(long, value_name = "ACTION")]
     unlisted: Option<Unlisted>,
+    /// Give existing destinations the file's secrets at once, without a rotation
+    #[arg(long, conflicts_with = "machines_only")]
+    replace_secrets: bool,
     /// Leave out roles, issuers and destinations, which need an administrator
     #[arg(long, conflicts_with = "unlisted")]
     machines_only: bool,
@@ -142,6 +145,9 @@ impl Deployment<'_> {
     fn plan(&self, view: &ClusterView) -> anyhow::Result<DeployPlan<'_>> {
         let (mut plan, options, application) = (DeployPlan::default(), self.options, self.application);
         if let Some(access) = &view.access {
+            if !options.replace_secrets {
+                access.check_secrets(application, &mut plan);
+            }
             access.plan_destinations(application, options.unlisted, &mut plan);
         }
         let mut machines = Vec::from_iter(self.targets.iter().zip(&view.machines));

@@ -78,3 +78,18 @@ fn a_missing_right_of_the_deployer_is_named_before_any_change() {
     grant("query --machine shop");
     assert_eq!(checkout.steps(&node, &format!("shop --token={ci}")), "upgrade machine shop");
 }
+
+#[test]
+fn a_retired_secret_and_a_renamed_issuer_are_refused() {
+    let (node, checkout) = (Node::temporary(&[]), Checkout::new());
+    checkout.deploy(&node, "").ok();
+    run(&node, "destination rotate payments").ok();
+    run(&node, "destination rotate payments --finish").ok();
+    assert_stopped(checkout.deploy(&node, ""), &["nothing was changed", "retired", "--replace-secrets"]);
+    assert_eq!(checkout.steps(&node, "--replace-secrets"), "change destination payments");
+
+    checkout.edit("issuers.login", "issuers.other");
+    for options in ["--dry-run", "--unlisted keep", "--unlisted revoke"] {
+        assert_stopped(checkout.deploy(&node, options), &["nothing was changed", "issuer remove login"]);
+    }
+}

@@ -14,6 +14,7 @@ fn a_mistake_in_the_file_changes_nothing_and_shows_no_secret() {
         ("python", "pyton", 5, "did you mean \"python\"?"),
         ("[machines.fees]", "[machines.Fees]", 7, "a-z"),
         ("replicas = 1", "replica = 1", 9, "did you mean \"replicas\"?"),
+        ("replicas = 1", "init = \"x=1\"", 9, "no hook `init`"),
         ("replicas = 1", "replicas = 0", 9, "1 to"),
         ("\"call\"", "\"cal\"", 12, "did you mean \"call\"?"),
         ("machine = \"shop\"", "machine = \"shpo\"", 12, "did you mean \"shop\"?"),
@@ -35,5 +36,12 @@ fn a_mistake_in_the_file_changes_nothing_and_shows_no_secret() {
         );
         checkout.deploy(&node, "").failed(2, &[&format!("statehouse.toml:{line}: "), advice]);
     }
+    checkout.write("statehouse.toml", &FILE.replace("PAYMENTS_SECRET", "PAY"));
+    let unset = checkout.deploy(&node, "").stderr;
+    assert!(unset.contains("PAY has no value") && !unset.contains("did you mean"), "{unset}");
     assert_eq!(changes(&node), 0);
+
+    checkout.edit("path = \"shop\"", "module = \"fees.wasm\"");
+    let done = node.run(["module", "update", checkout.path("").to_str().unwrap()]);
+    assert!(done.code == 0 && done.stderr.contains("nothing to update"), "{done:?}");
 }

@@ -9,6 +9,7 @@ fn a_save_rebuilds_only_its_machine_and_the_file_is_read_again() {
     let checkout = Checkout::new();
     checkout.edit("\"https://login.invalid\"", "{ env = \"UNSET_ISSUER\" }");
     checkout.edit("\"PAYMENTS_SECRET\"", &format!("\"UNSET_SECRET\", dev = \"{SECRET}\""));
+    checkout.edit("https://pay.invalid", "http://127.0.0.1:5174");
     checkout.write("shop/package.json", r#"{"dependencies": {"shared": "file:../shared"}}"#);
     checkout.write("shared/package.json", "{}");
     let mut command = program();
@@ -37,4 +38,29 @@ fn a_save_rebuilds_only_its_machine_and_the_file_is_read_again() {
     assert_eq!(dev.next("generated")["directory"], "./client");
     checkout.save("fees.wasm", Variant::RemovedFunction);
     assert_eq!(dev.next("building")["machine"], "fees");
+}
+
+#[test]
+fn removed_tables_and_destinations_of_production_leave_the_node() {
+    let checkout = Checkout::new();
+    let for_development = ", dev = \"https://test.invalid\"";
+    checkout.edit("\"https://pay.invalid/hidden-path\"", &format!("{{ env = \"URL\"{for_development} }}"));
+    let start = || {
+        let mut command = program();
+        command.args(["module", "dev", "--no-checks"]).env("STATEHOUSE_CACHE_DIR", checkout.path("cache"));
+        command.env("URL", "https://pay.invalid").env("PAYMENTS_SECRET", SECRET);
+        let mut dev = Dev::start(command.current_dir(checkout.path("")));
+        dev.next("configured");
+        dev
+    };
+    let lists = |dev: &Dev, kind: &str, word: &str| dev.run(&[kind, "list", "--json"]).ok().contains(word);
+    let mut dev = start();
+    assert!(lists(&dev, "destination", "payments") && lists(&dev, "role", "shop"));
+    checkout.edit(for_development, "");
+    dev.next("configured");
+    assert!(!lists(&dev, "destination", "payments"));
+
+    drop(dev);
+    checkout.write("statehouse.toml", "[machines.shop]\npath = \"shop\"");
+    assert!(!lists(&start(), "role", "shop"));
 }

@@ -9,10 +9,12 @@
 //! - `session`: the loop; `target`: builds and deploys one machine
 //! - `sources`: watches the files; `job`: runs child processes
 //! - `machine`: creates and upgrades the machine; `checks`: the checks after an upgrade
+//! - `listed`: withdraws the roles and destinations that have left the file
 //! - `workspace`: the command's directory in the project; `report`: its output
 
 mod checks;
 mod job;
+mod listed;
 mod machine;
 mod report;
 mod session;

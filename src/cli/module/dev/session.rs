@@ -7,9 +7,9 @@ use std::net::Ipv4Addr;
 
 use futures_util::future;
 
-use super::report;
 use super::sources::{EditKind, Sources};
 use super::target::{DevContext, DevTarget, DueWork};
+use super::{listed, report};
 use crate::cli::application::{Application, FileUse, MachineOverrides};
 use crate::cli::deploy::access::configure_locally;
 use crate::cli::output;
@@ -25,8 +25,6 @@ pub struct DevSession<'a> {
     targets: Vec<DevTarget>,
     /// The sources of each target.
     sources: Vec<Sources>,
-    /// Whether the file has had roles or destinations during this session.
-    manages_access: bool,
     /// Whether the user has seen how to call a machine.
     has_shown_examples: bool,
 }
@@ -40,17 +38,9 @@ impl<'a> DevSession<'a> {
         overrides: MachineOverrides,
         file: Sources,
     ) -> anyhow::Result<Infallible> {
-        let (targets, sources, manages_access, has_shown_examples) = (Vec::new(), Vec::new(), false, false);
-        let mut session = DevSession {
-            context,
-            application,
-            overrides,
-            file,
-            targets,
-            sources,
-            manages_access,
-            has_shown_examples,
-        };
+        let (targets, sources, has_shown_examples) = (Vec::new(), Vec::new(), false);
+        let mut session =
+            DevSession { context, application, overrides, file, targets, sources, has_shown_examples };
         session.match_targets()?;
         let first = &session.targets[0].machine;
         first.reporter.ready(&session.context.workspace.data(), first.module().is_some())?;
@@ -79,7 +69,12 @@ impl<'a> DevSession<'a> {
             self.targets.push(target);
             self.sources.push(sources);
         }
-        self.manages_access |= !self.application.access.is_empty();
+        for place in &self.application.access.left_out {
+            output::notice(format_args!(
+                "warning: {place} is left out, because its URL may be that of production. Give it one for \
+                 development: url = {{ env = \"VARIABLE\", dev = \"http://127.0.0.1:PORT\" }}"
+            ));
+        }
         Ok(())
     }
 
@@ -128,15 +123,17 @@ impl<'a> DevSession<'a> {
     }
 
     async fn configure_access(&self, has_machines: bool) -> anyhow::Result<()> {
-        if !self.manages_access {
-            return Ok(());
-        }
         let mut address = self.context.addresses.client;
         if address.ip().is_unspecified() {
             address.set_ip(Ipv4Addr::LOCALHOST.into());
         }
         // Without the user's token, which is for another cluster.
-        configure_locally(&Client::new([address.to_string()])?, &self.application, has_machines).await
+        let (client, access) = (Client::new([address.to_string()])?, &self.application.access);
+        listed::withdraw_others(&client, access, &self.context.workspace.listed_access()).await?;
+        if access.is_empty() {
+            return Ok(());
+        }
+        configure_locally(&client, &self.application, has_machines).await
     }
 
     /// The roles of all issuers.

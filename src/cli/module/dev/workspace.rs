@@ -62,6 +62,11 @@ impl Workspace {
             .with_context(|| format!("cannot write {}", file.display()))
     }
 
+    /// The names of the roles and destinations that the node has from the application's file.
+    pub fn listed_access(&self) -> PathBuf {
+        self.directory.join("listed-access")
+    }
+
     /// The output of the running check.
     pub fn check_output(&self) -> PathBuf {
         self.directory.join("check.log")

@@ -15,6 +15,21 @@ fn gap(text: String) -> LogRecord {
     LogRecord { level: GAP.into(), text, ..LogRecord::default() }
 }
 
+fn restart_gap(node: &str) -> LogRecord {
+    gap(format!("{node} has restarted: the last lines of its queries may be lost"))
+}
+
+/// Reports a restart to a reader that has had no record of this node's queries. Until the first record, the
+/// id of the node's start stands in for that of the buffer.
+pub(super) fn mark_start(part: &mut CallLogPart, former: QueryPosition, start_id: u64, node: &str) {
+    if former.records == 0 && former.buffer != 0 && former.buffer != start_id {
+        part.queries.insert(0, restart_gap(node));
+    }
+    if part.queries_end.records == 0 {
+        part.queries_end.buffer = start_id;
+    }
+}
+
 /// Whether the position belongs to another machine that has had this name.
 pub(super) fn is_of_another(position: &CallLogPosition, machine: &MachineRecord) -> bool {
     position.group != 0 && (position.group, position.created_ms) != (machine.group, machine.created_ms)
@@ -42,8 +57,8 @@ pub(super) fn merge(position: &mut CallLogPosition, replicas: Vec<ReplicaAnswer>
             ends.push(QueryPosition { is_missing: true, ..former });
             continue;
         };
-        if former.buffer != 0 && former.buffer != part.queries_end.buffer {
-            records.push(gap(format!("{name} has restarted: the last lines of its queries may be lost")));
+        if former.records != 0 && former.buffer != part.queries_end.buffer {
+            records.push(restart_gap(&name));
         }
         if let dropped @ 1.. = part.queries_dropped {
             records
@@ -115,7 +130,11 @@ mod tests {
     fn the_absence_and_the_restart_of_a_replica_are_each_reported_once() {
         let position = &mut CallLogPosition::default();
         let mut read = |buffer: Option<u64>| {
-            let queries_end = buffer.map(|buffer| QueryPosition { buffer, ..QueryPosition::default() });
+            let queries_end = buffer.map(|buffer| QueryPosition {
+                buffer,
+                records: buffer.min(1),
+                ..QueryPosition::default()
+            });
             let second = queries_end.map(|queries_end| CallLogPart { queries_end, ..part(0, 0) });
             read(position, [Some(part(0, 0)), second]).split(':').next().unwrap().to_owned()
         };

@@ -23,6 +23,7 @@ use crate::catalog::MachineRecord;
 use crate::error::Error;
 use crate::id::{ClusterVersion, Index, NodeId};
 use crate::messages::calls::{GetFiguresResponse, ReadLogRequest, ReadLogResponse};
+use crate::time;
 
 /// A replica that takes longer counts as missing.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,12 +41,14 @@ pub(in crate::node) struct CallReports {
     catalog: Arc<LocalCatalog>,
     lifecycle: Arc<Lifecycle>,
     router: Arc<Router>,
+    /// Random, so that a reader notices a restart of the node.
+    start_id: u64,
 }
 
 impl CallReports {
     pub fn new(base: &Base, router: &Arc<Router>) -> CallReports {
         let (catalog, lifecycle) = (base.catalog.clone(), base.lifecycle.clone());
-        CallReports { catalog, lifecycle, router: router.clone() }
+        CallReports { catalog, lifecycle, router: router.clone(), start_id: time::seed().max(1) }
     }
 
     pub async fn log(&self, request: ReadLogRequest) -> Result<ReadLogResponse, Error> {
@@ -90,8 +93,9 @@ impl CallReports {
             None => replica.calls.figures.read(),
             Some(position) => {
                 let after = (Index(position.index), position.at_node(self.router.id().0));
-                let log = replica.calls.read_log(after, replica.read_state().applied.index);
-                CallsAnswer { log, ..CallsAnswer::default() }
+                let mut part = replica.calls.read_log(after, replica.read_state().applied.index);
+                log::mark_start(&mut part, after.1, self.start_id, &self.catalog.node_name(self.router.id()));
+                CallsAnswer { log: part, ..CallsAnswer::default() }
             }
         })))
     }

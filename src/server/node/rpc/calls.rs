@@ -53,7 +53,7 @@ impl CallLogPosition {
 pub struct QueryPosition {
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// The id of the node's buffer; 0 while no query has left a record there.
+    /// The id of the node's buffer, or of its start while no query has left a record there.
     #[prost(uint64, tag = "2")]
     pub buffer: u64,
     /// The records that the client has read or missed.
