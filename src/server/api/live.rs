@@ -70,6 +70,7 @@ pub(super) struct LiveStream {
     heartbeat: Interval,
     /// The task owns them, so that they end with it.
     permits: Weak<StreamPermits>,
+    feed_permit: Weak<Mutex<Option<Permit>>>,
 }
 
 type StreamPermits = Mutex<Option<(LivePermit, Option<Permit>)>>;
@@ -85,6 +86,9 @@ impl LiveStream {
         if let Some(permits) = replaced.as_ref().and_then(|replaced| replaced.permits.upgrade()) {
             *permits.lock() = None;
         }
+        if let Some(permit) = replaced.as_ref().and_then(|replaced| replaced.feed_permit.upgrade()) {
+            *permit.lock() = None;
+        }
         let machine = request.machine.clone();
         let opened = Box::pin(LiveStream::begin(context, caller.clone(), request)).await;
         opened.map_err(|why| caller.redact(&context.node, &machine, why))
@@ -99,11 +103,13 @@ impl LiveStream {
         let rights = RightsChanges::new(node, &caller);
         caller.check_known(node, &machine)?;
         check_calls(&calls)?;
+        node.check_majority()?;
         let of_user = if caller.is_stranger() { None } else { caller.count_watch(node)? };
         let _permits =
             Arc::new(Mutex::new(Some((caller.through(node).count_subscriptions(calls.len())?, of_user))));
         let feed = node.live(&machine, &after, min_index).await?;
-        let (machine_id, permits) = (feed.machine_id(), Arc::downgrade(&_permits));
+        let (machine_id, permits, feed_permit) =
+            (feed.machine_id(), Arc::downgrade(&_permits), feed.permit());
         let mut rounds = Box::new(StreamRounds {
             context: context.clone(),
             caller,
@@ -122,10 +128,8 @@ impl LiveStream {
         let mut heartbeat = tokio::time::interval(HEARTBEAT_INTERVAL);
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         heartbeat.reset();
-        Ok((
-            LiveStream { updates, task, machine_id, progress: progress_of(&first), heartbeat, permits },
-            first,
-        ))
+        let progress = progress_of(&first);
+        Ok((LiveStream { updates, task, machine_id, progress, heartbeat, permits, feed_permit }, first))
     }
 
     pub fn machine_id(&self) -> MachineId {

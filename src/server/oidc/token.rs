@@ -1,5 +1,6 @@
 //! Verifies the JSON Web Tokens of end users. Each error is the cause that the client gets.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use base64::Engine as _;
@@ -30,6 +31,8 @@ pub struct EndUser {
     pub(crate) name: String,
     /// The listed claims, as a JSON object.
     pub(crate) claims: String,
+    /// All claims, as JSON: the issuer's list may change while a stream is open.
+    payload: Box<str>,
     pub(crate) expires_ms: u64,
     /// The issuer at the time of the verification.
     pub(crate) issuer: Arc<Issuer>,
@@ -40,6 +43,15 @@ pub struct EndUser {
 }
 
 impl EndUser {
+    /// The claims that the issuer lists at present.
+    pub(crate) fn claims_for(&self, present: &Issuer) -> Result<Cow<'_, str>, String> {
+        if present.claims == self.issuer.claims {
+            return Ok(Cow::Borrowed(self.claims.as_str()));
+        }
+        let all: Value = serde_json::from_str(&self.payload).map_err(|why| why.to_string())?;
+        listed_claims(&all, present).map(Cow::Owned)
+    }
+
     /// Checks that the token is still valid, with its issuer as it is at `now_ms`.
     pub(crate) fn check(&self, present: &Arc<Issuer>, now_ms: u64) -> Result<(), String> {
         if self.expires_ms <= now_ms {
@@ -50,7 +62,7 @@ impl EndUser {
                 && present.keys.contains(&self.issuer.keys[self.key])
                 && self.audience.iter().all(|audience| present.audiences.contains(audience));
         if is_trusted {
-            return Ok(());
+            return self.claims_for(present).map(drop);
         }
         Err("the issuer no longer has the token's key, audience or URL: log in again".into())
     }
@@ -129,7 +141,8 @@ impl<'t> UnverifiedToken<'t> {
             match named.is_empty() {
                 true => lacks("aud"),
                 false => format!(
-                    "the token is meant for another audience than this cluster's: {}",
+                    "the token is meant for {}, but this cluster expects another audience: ask the provider \
+                     for one that `statehouse issuer show` lists",
                     named.join(", ")
                 ),
             }
@@ -211,19 +224,25 @@ impl<'t> UnverifiedToken<'t> {
         check_name("user", &name).map_err(|_| {
             format!("the user {} has control characters, or more than {NAME_BYTES_MAX} bytes", quoted(&name))
         })?;
-        let listed =
-            issuer.claims.iter().filter_map(|name| Some((name.clone(), self.claims.get(name)?.clone())));
-        let claims = Value::Object(listed.collect::<Map<_, _>>()).to_string();
-        if claims.len() > CLAIMS_BYTES_MAX {
-            return Err(format!(
-                "the token's claims for machines have {} bytes, the limit is {CLAIMS_BYTES_MAX}: list fewer \
-                 with `statehouse issuer set --claim`",
-                claims.len()
-            ));
-        }
+        let claims = listed_claims(&self.claims, &issuer)?;
+        let payload = self.claims.to_string().into_boxed_str();
         let audience = self.audience_at(&issuer).map(str::to_owned);
-        Ok(EndUser { name, claims, expires_ms, issuer, key, audience })
+        Ok(EndUser { name, claims, payload, expires_ms, issuer, key, audience })
     }
+}
+
+/// The claims that an issuer lists, as a JSON object.
+fn listed_claims(all: &Value, issuer: &Issuer) -> Result<String, String> {
+    let listed = issuer.claims.iter().filter_map(|name| Some((name.clone(), all.get(name)?.clone())));
+    let claims = Value::Object(listed.collect::<Map<_, _>>()).to_string();
+    if claims.len() > CLAIMS_BYTES_MAX {
+        return Err(format!(
+            "the token's claims for machines have {} bytes, the limit is {CLAIMS_BYTES_MAX}: list fewer \
+             with `statehouse issuer set --claim`",
+            claims.len()
+        ));
+    }
+    Ok(claims)
 }
 
 fn lacks(claim: &str) -> String {

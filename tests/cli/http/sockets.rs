@@ -56,6 +56,7 @@ impl Socket {
 #[test]
 fn each_request_on_a_socket_replaces_the_former() {
     let node = with_bank("");
+    node.run(["machine", "set", "bank", "watches_max=1"]).ok();
     let mut socket = Socket::open(&node, "-/live");
     let first = socket.ask(&json!({ "request": 1, "calls": [balance("A")] }));
     assert_eq!((&first["request"], answers(&first, "body")), (&json!(1), json!({ "A": null })));

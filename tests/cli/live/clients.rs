@@ -11,6 +11,7 @@ use super::{MY_NOTE, NOTES, apply, metric, serve};
 use crate::harness::cluster::ThreeNodes;
 use crate::harness::process::{LoggedProcess, Node, assert_has, component, directory, wait};
 use crate::harness::wait::SOON;
+use crate::users::provider::Shop;
 use crate::users::{add, enable, run_as};
 
 async fn next(query: &mut LiveQuery) -> String {
@@ -84,6 +85,28 @@ async fn users_share_only_impersonal_runs_and_a_stream_ends_with_its_right_or_to
     SOON.until("the client asks for a new token", || tokens.lock().is_empty());
     run_as(&node, &bob, &["call", "m", "note", "later"]).ok();
     assert_eq!(next(&mut renewed).await, "\"later\"");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_a_majority_refuses_a_resumed_stream() {
+    let mut three = ThreeNodes::start_empty(&[]);
+    three.create("m", &component("notes"));
+    let (address, mut subscriber) = (three.addresses()[0].clone(), Subscriber::new("m", &["a"]));
+    subscriber.open(&address).await.unwrap();
+    three.kill(1);
+    three.kill(2);
+    assert!(matches!(subscriber.open(&address).await, Err(Error::Unavailable(_))));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_open_stream_gets_the_claims_that_its_issuer_lists_now() {
+    let shop = Shop::on(Node::temporary(&[]));
+    let subscriber = Subscriber::new("app", &[r#"{"whoami":{}}"#]).with_token(&shop.provider.token(1, "ann"));
+    let mut subscriber = subscriber.at(&shop.node).await;
+    assert_has(&subscriber.answers[0], &["email"]);
+    shop.run("issuer set shop --claim phone").ok();
+    subscriber.until(0, "phone").await;
+    assert!(!subscriber.answers[0].contains("email"));
 }
 
 #[test]

@@ -31,7 +31,7 @@ fn bad_tokens_get_their_cause_and_reach_neither_the_log_nor_their_addresses() {
         (ann[..=ann.rfind('.').unwrap()].to_owned(), "not signed"),
         (provider.sign(1, &json!({ "alg": "none" }), &same), "not signed"),
         (provider.sign(1, &json!({ "alg": "HS256" }), &same), "algorithm"),
-        (provider.sign(1, &same, &json!({ "aud": "other" })), "another audience"),
+        (provider.sign(1, &same, &json!({ "aud": "other" })), "meant for \"other\", but"),
         (provider.sign(2, &json!({ "kid": "1" }), &same), "signature is wrong"),
         (provider.sign(2, &json!({ "jku": elsewhere, "x5u": other.url }), &same), "no key \"2\""),
         (other.token(1, "ann"), "not an issuer"),

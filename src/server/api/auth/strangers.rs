@@ -91,11 +91,12 @@ pub(super) fn decide_for_visitor(
 pub(super) fn node_for_end_user(node: &Node, user: &EndUser) -> Node {
     // If the token has ended, the check of each request refuses it.
     let issuer = node.check_end_user(user).unwrap_or_else(|_| user.issuer.clone());
+    let claims = user.claims_for(&issuer).unwrap_or_default();
     node.for_stranger(Stranger {
         issuer: &issuer.name,
         name: &user.name,
         roles: &issuer.roles,
-        claims: &user.claims,
+        claims: &claims,
         limits: issuer.limits.as_ref().unwrap_or(&StrangerLimits::default()),
     })
 }

@@ -1,7 +1,9 @@
 //! One stream of live queries. It follows its machine when the replica moves to or from this node.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::relay::is_transient;
 use super::subscription::LocalSubscription;
@@ -26,6 +28,8 @@ pub(crate) struct LiveFeed {
     machine_id: MachineId,
     module: Digest,
     source: Option<FeedSource>,
+    /// Counts the stream as a watch of the machine, or as a relayed one.
+    permit: Arc<Mutex<Option<Permit>>>,
     /// Keeps the runs of the former calls until the next round.
     former: Option<LocalSubscription>,
     /// The result of a relayed poll that `round` has yet to return.
@@ -37,7 +41,7 @@ pub(crate) struct LiveFeed {
 
 enum FeedSource {
     Here(LocalSubscription),
-    Elsewhere { _permit: Permit },
+    Elsewhere,
 }
 
 impl LiveServer {
@@ -60,6 +64,7 @@ impl LiveServer {
             machine_id: MachineId::of(&found.record),
             module: found.module,
             source: None,
+            permit: Arc::default(),
             former: None,
             relayed: None,
             is_reset,
@@ -85,6 +90,11 @@ impl LiveFeed {
         self.machine_id
     }
 
+    /// The permit that a stream releases when it replaces this one.
+    pub fn permit(&self) -> Weak<Mutex<Option<Permit>>> {
+        Arc::downgrade(&self.permit)
+    }
+
     /// The module for which the calls must be encoded.
     pub fn module(&self) -> Digest {
         self.module
@@ -104,8 +114,8 @@ impl LiveFeed {
 
     fn detach(&mut self) {
         self.relayed = None;
-        if let Some(FeedSource::Here(mut subscription)) = self.source.take() {
-            subscription.permit = None;
+        *self.permit.lock() = None;
+        if let Some(FeedSource::Here(subscription)) = self.source.take() {
             self.former = Some(subscription);
         }
     }
@@ -115,7 +125,7 @@ impl LiveFeed {
         match &self.source {
             _ if self.needs_calls() || self.relayed.is_some() => {}
             Some(FeedSource::Here(subscription)) => subscription.changed(self.progress_at_ms).await,
-            Some(FeedSource::Elsewhere { .. }) => {
+            Some(FeedSource::Elsewhere) => {
                 tokio::time::sleep(RELAY_PAUSE).await;
                 self.relayed = Some(Box::pin(self.server.poll_elsewhere(&self.poll)).await);
             }
@@ -128,6 +138,7 @@ impl LiveFeed {
         let LiveRound { index, revision, module, answers } = self.round_with_retries().await?;
         self.is_reset |= self.poll.after.is_some_and(|after| index.0 < after);
         (self.poll.after, self.poll.min_index, self.module, self.former) = (Some(index.0), 0, module, None);
+        self.poll.has_begun = true;
         let now_ms = self.server.now_ms();
         if self.needs_calls() || answers.is_empty() && self.poll.waits && now_ms < self.progress_at_ms {
             return Ok(None);
@@ -169,7 +180,9 @@ impl LiveFeed {
     async fn attempt(&mut self) -> Result<LiveRound, Error> {
         self.server.lifecycle.check_alive()?;
         if self.source.is_none() {
-            self.source = Some(Box::pin(self.attach()).await?);
+            let (source, permit) = Box::pin(self.attach()).await?;
+            self.source = Some(source);
+            *self.permit.lock() = Some(permit);
         }
         match (&mut self.source, self.relayed.take()) {
             (Some(FeedSource::Here(subscription)), _) => subscription.round(&self.poll).await,
@@ -178,15 +191,15 @@ impl LiveFeed {
         }
     }
 
-    async fn attach(&self) -> Result<FeedSource, Error> {
+    async fn attach(&self) -> Result<(FeedSource, Permit), Error> {
         let found = self.server.find_same(&self.poll).await?;
         if found.is_read_elsewhere() {
-            return Ok(FeedSource::Elsewhere { _permit: self.server.begin_relay(&self.poll).await? });
+            return Ok((FeedSource::Elsewhere, self.server.begin_relay(&self.poll).await?));
         }
         match found.read_here(LocalSubscription::begin(&self.server, &found, &self.poll)).await {
             // The replica is halted, and another one may serve.
             Err(Error::FailedPrecondition(why)) => Err(Error::Unavailable(why)),
-            begun => begun.map(FeedSource::Here),
+            begun => begun.map(|(subscription, permit)| (FeedSource::Here(subscription), permit)),
         }
     }
 }

@@ -30,21 +30,20 @@ pub struct LocalSubscription {
     calls: Vec<SubscribedCall>,
     /// The index of the last round.
     index: Index,
-    /// Counts the stream as one of the machine's watches.
-    pub permit: Option<Permit>,
 }
 
 impl LocalSubscription {
     /// Subscribes, and waits until the replica has the state that the first round must see.
+    /// The permit counts the stream as one of the machine's watches.
     pub async fn begin(
         server: &Arc<LiveServer>,
         machine: &Arc<Machine>,
         poll: &LivePoll,
-    ) -> Result<LocalSubscription, Error> {
+    ) -> Result<(LocalSubscription, Permit), Error> {
         let open = machine.serving()?;
-        let (replica, permit) = (&open.replica, Some(open.count_watch(&machine.record.name)?));
+        let (replica, permit) = (&open.replica, open.count_watch(&machine.record.name)?);
         let is_behind = |after| replica.read_state().applied.index.0 < after;
-        if poll.after.is_none_or(is_behind) {
+        if !poll.has_begun || poll.after.is_some_and(is_behind) {
             server.router.wait_consistent(replica, Consistency::Linearizable).await?;
         }
         // If it is still behind, the indexes are from another history, such as a later copy of the disk.
@@ -61,7 +60,7 @@ impl LocalSubscription {
             run: None,
         };
         let calls = poll.calls.iter().map(subscribe).collect();
-        Ok(LocalSubscription { runs: SharedRuns::of(server, machine)?, calls, index: Index(0), permit })
+        Ok((LocalSubscription { runs: SharedRuns::of(server, machine)?, calls, index: Index(0) }, permit))
     }
 
     /// Waits until an answer may have changed, at most until `deadline_ms` on the node's clock. Cancel safe.

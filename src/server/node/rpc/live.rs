@@ -25,7 +25,7 @@ pub struct LivePoll {
     pub module: Vec<u8>,
     #[prost(message, repeated, tag = "5")]
     pub calls: Vec<LiveCall>,
-    /// The index of the last round. Without one, the next round is a linearizable read.
+    /// The index of the last round.
     #[prost(uint64, optional, tag = "6")]
     pub after: Option<u64>,
     #[prost(uint64, tag = "7")]
@@ -33,6 +33,9 @@ pub struct LivePoll {
     /// Whether to wait a while for a changed answer.
     #[prost(bool, tag = "8")]
     pub waits: bool,
+    /// Whether the stream has had a round. Its first begins with a linearizable read, also if it resumes.
+    #[prost(bool, tag = "9")]
+    pub has_begun: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
