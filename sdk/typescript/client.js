@@ -184,6 +184,8 @@ export class Client {
   #path;
   #event;
   #lastIndex = 0n;
+  /** Counts the answers whose index was below one that the client had seen before their call. */
+  #lowAnswers = 0;
   /** @type {Set<Lease>} */
   #leases = new Set();
   /** @type {Promise<unknown> | undefined} */
@@ -213,7 +215,7 @@ export class Client {
     this.#event = event;
   }
 
-  /** The highest log index of any answer so far. */
+  /** The highest log index of any answer in the machine's present history. */
   get lastIndex() {
     return this.#lastIndex;
   }
@@ -404,7 +406,7 @@ export class Client {
     }
     /** @type {Request} */
     const request = { method: "POST", path: `${this.#path}/${name}`, body, batches: this.#batches };
-    return await this.#call(options, throws, (attempts) => {
+    return await this.#call(options, throws, key === undefined, (attempts) => {
       attempts.checkUser();
       if (key === undefined) return this.#sessions.send(attempts, request);
       return sendWithKey(connection, attempts, request, key);
@@ -426,7 +428,8 @@ export class Client {
     const path = `${this.#path}/${name}?${query}`.replace(/\?$/, "");
     /** @type {Request} */
     const request = { method: "POST", path, body, batches: this.#batches };
-    return await this.#call(options, throws, (attempts) =>
+    const isCurrent = (options.consistency ?? "linearizable") === "linearizable" && !options.minIndex;
+    return await this.#call(options, throws, isCurrent, (attempts) =>
       connection
         .retry(attempts, () => connection.send(attempts, request))
         .finally(() => attempts.checkUser()),
@@ -436,13 +439,20 @@ export class Client {
   /**
    * @param {CallOptions} options
    * @param {AnyType | undefined} throws
+   * @param {boolean} isCurrent Whether the answer cannot be older than the call, as a repeated key's can.
    * @param {(attempts: import("./connection.js").Attempts) => Promise<Answer>} send
    */
-  async #call(options, throws, send) {
+  async #call(options, throws, isCurrent, send) {
+    const [seen, lowAnswers] = [this.#lastIndex, this.#lowAnswers];
     const answer = await this.#connection.call(options, (attempts) =>
       send(attempts).catch((error) => Promise.reject(typedError(error, throws))),
     );
     const index = BigInt(answer.index ?? 0);
+    if (index > 0n && index < seen) {
+      // The machine was replaced or restored. A concurrent answer may have a higher index of the new history.
+      if (isCurrent && lowAnswers === this.#lowAnswers) this.#lastIndex = index;
+      this.#lowAnswers++;
+    }
     if (index > this.#lastIndex) this.#lastIndex = index;
     return answer.bytes;
   }

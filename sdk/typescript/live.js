@@ -107,6 +107,8 @@ export class Subscriptions {
   #lastIndex;
   #lastId = 0;
   #isScheduled = false;
+  /** @type {Promise<unknown> | undefined} */
+  #userCheck;
 
   /**
    * @param {Connection} connection
@@ -126,6 +128,17 @@ export class Subscriptions {
       for (const subscription of this.#byKey.values()) subscription.notify();
       this.#schedule();
     });
+  }
+
+  /** Asks the token function if the open streams may be a former user's, once for the listeners of a render. */
+  checkUser() {
+    const { tokens } = this.#connection;
+    if (!tokens.hasFunction || this.#streams.size === 0) return undefined;
+    this.#userCheck ??= Promise.resolve().then(() => {
+      this.#userCheck = undefined;
+      return tokens.ask();
+    });
+    return this.#userCheck;
   }
 
   /** @param {string} key */
@@ -229,9 +242,10 @@ export class LiveQuery {
   subscribe(listener) {
     /** @type {LiveState<R> | undefined} */
     let seen;
-    const notify = () => {
-      if (scope.aborted || seen === this.state) return;
-      seen = this.state;
+    /** @param {LiveState<R>} state */
+    const show = (state) => {
+      if (scope.aborted || seen === state) return;
+      seen = state;
       try {
         listener(seen);
       } catch (error) {
@@ -241,6 +255,7 @@ export class LiveQuery {
         });
       }
     };
+    const notify = this.#afterUserCheck(show);
     const remove = this.source.add(this.key, this.#decode, notify);
     const scope = new Scope(this.signal, this.source.closed);
     const end = () => {
@@ -254,12 +269,41 @@ export class LiveQuery {
   }
 
   /**
+   * Returns a function that shows the present state, but none before the token function has named the user.
+   * @param {(state: LiveState<R>) => void} show
+   */
+  #afterUserCheck(show) {
+    /** @type {"new" | "asking" | "failed" | "known"} */
+    let stage = "new";
+    const pass = () => {
+      stage = "known";
+      show(this.state);
+    };
+    return () => {
+      if (stage === "asking") return;
+      const check = stage === "known" ? undefined : this.source.checkUser();
+      if (!check) return pass();
+      const isNew = stage === "new";
+      stage = "asking";
+      check.then(pass, (error) => {
+        stage = "failed";
+        if (isNew) show({ value: undefined, error, isLoading: false, isStale: false });
+      });
+      if (isNew) show(LOADING);
+    };
+  }
+
+  /**
    * Yields the latest answer whenever it has changed. A refusal is an answer, and any other error is thrown.
    * @returns {AsyncGenerator<LiveAnswer<R>, void, undefined>}
    */
   async *[Symbol.asyncIterator]() {
     let wake = () => {};
-    const unsubscribe = this.subscribe(() => wake());
+    let shown = /** @type {LiveState<R>} */ (LOADING);
+    const unsubscribe = this.subscribe((state) => {
+      shown = state;
+      wake();
+    });
     const scope = new Scope(this.signal, this.source.closed);
     scope.listeners.add(() => wake());
     /** @type {LiveState<R>} */
@@ -268,7 +312,7 @@ export class LiveQuery {
       // The answer that an equal query has may be older than the client's last command.
       if (!this.state.isLoading) await this.source.catchUp(scope).catch(() => undefined);
       while (!scope.aborted) {
-        const { state } = this;
+        const state = shown;
         const isSame = !last.isLoading && Object.is(last.value, state.value) && last.error === state.error;
         last = state;
         if (state.isLoading || isSame) await new Promise((resolve) => (wake = () => resolve(undefined)));

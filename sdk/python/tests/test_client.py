@@ -630,3 +630,14 @@ def test_a_token_function_is_asked_after_each_refusal_and_must_keep_its_user(
         with pytest.raises(CallError, match="the token function failed: IndexError"):
             counter.add(1)
     assert cluster.total == 3
+
+
+def test_the_last_index_follows_a_new_history(cluster: Cluster, counter: Counter) -> None:
+    for _ in range(5):
+        counter.add(1)
+    cluster.outcomes.clear()
+    counter.add(1, key="may be repeated")
+    counter.total()
+    assert counter.last_index == 5
+    counter.add(1)
+    assert counter.last_index == 2

@@ -46,8 +46,8 @@ function requestOf(url, { headers, body, signal }, resolve) {
     signal,
     write,
     token: headers.get("Authorization")?.slice(7),
-    reply: (value) =>
-      resolve(Response.json(value, { status: value.status, headers: { "Statehouse-Index": "9" } })),
+    reply: (value, index = "9") =>
+      resolve(Response.json(value, { status: value.status, headers: { "Statehouse-Index": index } })),
     push: (index, ...bodies) =>
       write(
         `data: ${JSON.stringify({ position: `p${index}`, index: `${index}`, answers: bodies.map(answer) })}\n\n`,
@@ -321,4 +321,36 @@ it("a caller without sessions repeats a command with one random key", async (con
     reply(answer);
   }
   assert.deepEqual([await added, keys[0] === keys[1], keys[1] === keys[2]], [2, true, false]);
+});
+
+it("a new listener or loop never gets the answer of a token function's former user", async (context) => {
+  let user = "bob";
+  const { live, follow, next } = mock(context, { token: async () => jwt(user ?? assert.fail()) });
+  follow(1);
+  await (await next()).push(1, "10");
+  const first = () => live(1)[Symbol.asyncIterator]().next();
+  assert.equal((await first()).value.value, 10n);
+  user = undefined;
+  await assert.rejects(first(), { reason: "UNAUTHENTICATED" });
+  user = "ann";
+  const [heard, looped] = [reach(live(1), ({ isLoading }) => !isLoading), first()];
+  await (await next()).push(1, "20");
+  assert.deepEqual([(await heard).value, (await looped).value.value], [20n, 20n]);
+});
+
+it("lastIndex follows a new history, but neither a repeated key nor a slow answer", async (context) => {
+  const { client, add, next } = mock(context);
+  const answer = async (call, index) => {
+    (await next()).reply(1, index);
+    await call;
+    return client.lastIndex;
+  };
+  assert.deepEqual([await answer(add(), "90"), await answer(add(), "3")], [90n, 90n]);
+  const slow = add({});
+  (await next()).reply({ id: "1", window: "4" });
+  const { reply } = await next();
+  assert.equal(await answer(add({}), "6"), 6n);
+  reply(1, "5");
+  await slow;
+  assert.equal(client.lastIndex, 6n);
 });

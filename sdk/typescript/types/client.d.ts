@@ -15,7 +15,7 @@ export const t: Omit<typeof types, "variant" | "enum"> & {
 export class Client<E = undefined> {
     /** Connects at the first call. */
     constructor(options: ClientOptions, event?: Type<E, any>);
-    /** The highest log index of any answer so far. */
+    /** The highest log index of any answer in the machine's present history. */
     get lastIndex(): bigint;
     sendCommand<F extends Fields, R>(signature: Signature<F, R>, args: RecordOf<F>, options?: CommandOptions, extra?: never): Promise<R>;
     sendQuery<F extends Fields, R>(signature: Signature<F, R>, args: RecordOf<F>, options?: QueryOptions, extra?: never): Promise<R>;

@@ -23,6 +23,8 @@ export class Subscription {
 export class Subscriptions {
     constructor(connection: Connection, path: string, lastIndex: () => bigint);
     closed: AbortSignal;
+    /** Asks the token function if the open streams may be a former user's, once for the listeners of a render. */
+    checkUser(): Promise<unknown> | undefined;
     stateOf(key: string): Readonly<{
         isStale: boolean;
     } & {

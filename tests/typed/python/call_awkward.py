@@ -14,9 +14,9 @@ class Canned(a.Awkward):
     async def _send_command(
         self, request: Request, idempotency_key: str | None, timeout: float | None
     ) -> bytes:
-        return await self._send_query(request, timeout)
+        return await self._send_query(request, "linearizable", timeout)
 
-    async def _send_query(self, request: Request, timeout: float | None) -> bytes:
+    async def _send_query(self, request: Request, consistency: str, timeout: float | None) -> bytes:
         self.sent = request.path.rpartition("/")[2], json.loads(request.body or b"")
         if self.refusal:
             raise a.CallError("REFUSED", "", body=b'{"error":%s}' % self.refusal)

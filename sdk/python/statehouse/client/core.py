@@ -100,7 +100,9 @@ class BaseClient(Generic[E]):
         self.last_index = 0
         """The highest log index of any answer. A local query with this `min_index` sees its effects."""
         self.last_revision = 0
-        """The highest revision of any answer."""
+        """The highest revision of any answer. Both begin anew with a replaced or restored machine."""
+        self._low_answers = 0
+        """Counts the answers whose index was below one that the client had seen before their call."""
         self._path = f"/v1/machines/{quote(machine, safe='')}"
         self._timeout = check_seconds("timeout", timeout)
         self._attempt_timeout = check_seconds("attempt_timeout", attempt_timeout)
@@ -168,7 +170,7 @@ class BaseClient(Generic[E]):
         self, request: bytes, consistency: Consistency, min_index: int, timeout: float | None
     ) -> bytes:
         path = f"{self._path}/-/query{_query_string(consistency, min_index)}"
-        return await self._send_query(Request("POST", path, request, _BYTES), timeout)
+        return await self._send_query(Request("POST", path, request, _BYTES), consistency, timeout)
 
     async def _typed_command(
         self,
@@ -195,7 +197,7 @@ class BaseClient(Generic[E]):
         function = signature(method, error)
         path = f"{self._path}/{function.name}{_query_string(consistency, min_index)}"
         request = Request("POST", path, function.arguments(values))
-        answer: T = await function.finish(self._send_query(request, timeout), False)
+        answer: T = await function.finish(self._send_query(request, consistency, timeout), False)
         return answer
 
     async def _send_command(
@@ -209,21 +211,31 @@ class BaseClient(Generic[E]):
                     "without control characters and without spaces at the ends"
                 )
             request = Request("POST", request.path, request.body, {**request.headers, "Idempotency-Key": key})
-        return self._answer(await self._core().commands.send(request, self._call(timeout)))
+        sending = self._core().commands.send(request, self._call(timeout))
+        return await self._answer(sending, is_current=idempotency_key is None)
 
-    async def _send_query(self, request: Request, timeout: float | None) -> bytes:
+    async def _send_query(self, request: Request, consistency: Consistency, timeout: float | None) -> bytes:
         core, call = self._core(), self._call(timeout)
         try:
-            return self._answer(await core.transport.retry(call, lambda: core.batches.attempt(request, call)))
+            sending = core.transport.retry(call, lambda: core.batches.attempt(request, call))
+            return await self._answer(sending, is_current=consistency == "linearizable")
         except CallError as error:
             error.may_have_applied = False
             raise
 
-    def _answer(self, response: Response) -> bytes:
+    async def _answer(self, sending: Awaitable[Response], is_current: bool) -> bytes:
+        """`is_current` says that the answer cannot be older than the call, as a repeated key's can."""
+        low_answers, seen = self._low_answers, self.last_index
+        response = await sending
         index, revision = (
             int(response.headers.get(f"Statehouse-{name}", 0)) for name in ("Index", "Revision")
         )
         with self._started.lock:
+            if 0 < index < seen:
+                # A new history. A concurrent answer may have a higher index of it.
+                if is_current and low_answers == self._low_answers:
+                    self.last_index = self.last_revision = 0
+                self._low_answers += 1
             self.last_index = max(self.last_index, index)
             self.last_revision = max(self.last_revision, revision)
         return response.body
