@@ -4,11 +4,12 @@
 //! Neither reveals a name or a value to strangers, so both also answer those without a certificate.
 //!
 //! # Layout
-//! - `server`: accepts connections; `connections`: their limits
+//! - `server`: accepts connections; `connections`: their limits; `request_body`: discards unread bodies
 //! - `v1`: the API for machines; `dev_login`: the login provider for development
 
 mod connections;
 pub mod dev_login;
+mod request_body;
 mod server;
 mod v1;
 

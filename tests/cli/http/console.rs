@@ -128,7 +128,10 @@ fn client_certificates_are_required_and_name_the_user() {
     call(&address, "Users/Login", "{}", &as_ann[..2]).is(403, "only clients with a certificate");
     // A browser also presents its certificate when another site sends the request.
     let forged = [&as_ann[..], &["-H", "origin: https://other.example"]].concat();
-    call(&address, "Machines/List", "{}", &forged).is(403, "another site");
+    // A refusal that reset the HTTP/2 stream of the unread body made curl fail in a third of its calls.
+    for _ in 0..10 {
+        call(&address, "Machines/List", "{}", &forged).is(403, "another site");
+    }
 }
 
 #[test]

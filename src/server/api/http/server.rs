@@ -8,7 +8,6 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::Body;
 use axum::extract::ConnectInfo;
 use axum::http::{Request, StatusCode};
 use axum::response::Response;
@@ -23,6 +22,7 @@ use tokio::net::TcpStream;
 use tower::ServiceExt;
 
 use super::connections::{Connections, HttpConnection};
+use super::request_body::RequestBody;
 use super::v1::{self, ApiGuard, HttpApi, SocketUpgrade};
 use crate::api::connection::{FIRST_REQUEST_GRACE, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, close_port};
 use crate::api::socket::{ClientSocket, EXPIRY_GRACE};
@@ -117,10 +117,11 @@ async fn serve_requests(socket: ClientSocket, handler: Arc<Handler>) {
 }
 
 impl Handler {
-    async fn answer(self: Arc<Self>, mut request: Request<Incoming>) -> Result<Response, Infallible> {
+    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Response, Infallible> {
         self.connection.touch();
+        let mut request = request.map(RequestBody::wrap);
         if request.uri().path().starts_with(v1::PREFIX) {
-            let mut response = self.api.answer(&self.connection, request.map(Body::new)).await;
+            let mut response = self.api.answer(&self.connection, request).await;
             if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                 *self.upgrade.lock() = response.extensions_mut().remove::<SocketUpgrade>().map(Box::new);
             }

@@ -99,12 +99,10 @@ async fn serve(
 ) -> Response {
     let (head, mut body) = request.into_parts();
     let Some(login) = &context.dev_login else {
-        input::discard(body);
         let why = "only `statehouse dev` and `module dev` have the login for development";
         return OauthError::new("not_found", why).into_response();
     };
     let mut response = login.answer(&head, &client, &mut body).await.into_response();
-    input::discard(body);
     let headers = response.headers_mut();
     for (name, value) in HEADERS {
         headers.insert(name, HeaderValue::from_static(value));

@@ -17,8 +17,6 @@ use crate::limit::{Limit, Permit};
 
 /// Time limit for receiving a body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the body of a refused request is still received.
-const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// The steps in which an incomplete body reserves memory. Smaller bodies reserve none.
 const RESERVED_BYTES: usize = 16 << 10;
 /// Maximum number of characters of a client's text in a message.
@@ -90,15 +88,6 @@ async fn next_chunk(body: &mut Body) -> Result<Option<Bytes>, Error> {
     let frame = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await.transpose();
     let frame = frame.map_err(|why| Error::Invalid(format!("the body is incomplete: {why}")))?;
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
-}
-
-/// Receives the rest of a refused request in the background. The system would otherwise reset the connection,
-/// and a client that is still sending would never read the response.
-pub fn discard(mut body: Body) {
-    if !body.is_end_stream() {
-        let read = async move { while let Ok(Some(_)) = next_chunk(&mut body).await {} };
-        tokio::spawn(tokio::time::timeout(DISCARD_TIMEOUT, read));
-    }
 }
 
 /// The value of a header that may be there once.

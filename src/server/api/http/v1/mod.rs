@@ -111,7 +111,6 @@ impl HttpApi {
         let (head, mut body) = request.into_parts();
         let mut response = self.admit(connection, &head, &mut body).await.unwrap_or_else(|problem| {
             self.count_error(&problem);
-            input::discard(body);
             problem.into_response()
         });
         if response.status() == StatusCode::UNAUTHORIZED && head.headers.contains_key(header::AUTHORIZATION) {
