@@ -28,6 +28,8 @@ use crate::proto::{MACHINE_ID, MACHINE_NAME, status, watches};
 
 /// Ids that the server chooses are above this one, apart from those that clients choose.
 const CHOSEN_IDS: u64 = 1 << 63;
+/// While this many responses wait, no request is read.
+const WAITING_RESPONSES_MAX: usize = 1_024;
 
 /// Implements the gRPC service `Watches`.
 pub struct WatchesService(pub Arc<ServiceContext>);
@@ -40,11 +42,13 @@ impl Watches for WatchesService {
         let watches_max = self.0.limits.stream_watches_max as usize;
         let caller = Caller::of(requests.extensions());
         let (headers, _, requests) = requests.into_parts();
-        let pinned = pinned_machine(&self.0.node, &caller, &headers).await.map_err(refused)?;
+        let pinned = pinned_machine(&self.0.node, &caller, &headers).await;
+        let pinned = pinned.map_err(|why| refused(redacted(&self.0.node, &caller, why)))?;
         let machine_id = pinned.as_ref().map(|(_, id)| id.to_string());
         let stream = WatchStream {
             pinned,
-            rights: WatchRights::new(self.0.node.clone(), caller),
+            rights: WatchRights::new(self.0.node.clone(), caller.clone()),
+            caller,
             node: self.0.node.clone(),
             requests: Some(requests),
             stopping: self.0.stopping(),
@@ -92,6 +96,7 @@ struct WatchStream {
     rights: WatchRights<u64>,
     /// None when no more requests will come.
     requests: Option<Streaming<v1::WatchRequest>>,
+    caller: Caller,
     stopping: Stopping,
     watches_max: usize,
     watches: WatchSet<u64>,
@@ -198,6 +203,7 @@ impl WatchStream {
             }
             WatchUpdate::Ended(why) => {
                 self.rights.remove(id);
+                let why = redacted(&self.node, &self.caller, why);
                 self.cancel(id, Some(&why));
             }
         }
@@ -213,9 +219,11 @@ impl WatchStream {
         }
     }
 
-    /// Reads all requests that have arrived.
+    /// Reads the requests that have arrived.
     fn read(&mut self, context: &mut Context<'_>) {
-        while let Some(requests) = &mut self.requests {
+        while self.responses.len() < WAITING_RESPONSES_MAX
+            && let Some(requests) = &mut self.requests
+        {
             match Pin::new(requests).poll_next(context) {
                 Poll::Ready(Some(Ok(request))) => self.take(request),
                 Poll::Ready(Some(Err(status))) => self.end(status),
@@ -231,6 +239,11 @@ impl WatchStream {
         self.watches.end_all();
         self.last = Some(last);
     }
+}
+
+/// Hides nodes and files from end users and anonymous callers, whichever machine they watch.
+fn redacted(node: &Node, caller: &Caller, why: Error) -> Error {
+    if caller.is_stranger() { caller.redact(node, "", why) } else { why }
 }
 
 fn unknown(id: u64) -> Error {
