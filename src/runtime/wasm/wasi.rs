@@ -144,7 +144,10 @@ impl Wasi {
         if !self.is_go_crash && GO_CRASH_PREFIXES.iter().any(|prefix| prefix.as_bytes() == text) {
             self.is_go_crash = true;
             let kept = if text == b"panic: " { 0 } else { GO_PREAMBLE_BYTES_MAX };
-            self.last_words.drain(..self.last_words.len().saturating_sub(kept));
+            while self.last_words.len() > kept {
+                let line_end = self.last_words.iter().position(|byte| *byte == b'\n');
+                self.last_words.drain(..line_end.map_or(self.last_words.len(), |at| at + 1));
+            }
         }
         if self.is_go_crash {
             let room = LAST_WORDS_BYTES_MAX - self.last_words.len();
