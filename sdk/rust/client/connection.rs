@@ -1,4 +1,4 @@
-//! Typed calls, live queries and watches on top of `statehouse::Client`, which does failover, retries and resuming.
+//! Typed calls, live queries and watches on top of `statehouse::Client`, which retries and resumes them.
 //!
 //! Every generated client has a copy of this file.
 

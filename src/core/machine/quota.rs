@@ -140,8 +140,8 @@ impl Owners {
         Ok(read(overlay, &user_key(self.payer(user).as_bytes()))?.leases < limit)
     }
 
-    /// Whether the `wanted` amount is within the share that `user` has of the machine's `limit`. All strangers
-    /// together leave a tenth to the cluster's users and the machine itself.
+    /// Whether the `wanted` amount is within the share that `user` has of the machine's `limit`. All
+    /// strangers together leave a tenth to the cluster's users and the machine itself.
     pub fn is_within_share(
         &self,
         overlay: &Overlay,

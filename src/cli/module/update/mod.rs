@@ -56,6 +56,9 @@ pub struct UpdateLibrary {
 impl UpdateLibrary {
     pub fn run(self, global: &Global) -> anyhow::Result<()> {
         let folders = application::project_folders(&self.directory)?;
+        if folders.is_empty() && !global.json {
+            output::notice("nothing to update: each machine has a `module`, and none a project's `path`");
+        }
         // An edit in any project stops the update of all.
         let mut planned = Vec::new();
         for folder in &folders {
