@@ -26,7 +26,12 @@ fn list_command(command: &str, found: &mut Vec<String>) {
     for line in help.ok().lines() {
         if let Some(usage) = line.strip_prefix("Usage: ") {
             let required: Vec<&str> = usage.split(' ').filter(|word| !word.starts_with('[')).collect();
-            found.push(format!("usage: {}", without_names(&required.join(" "))));
+            let shortest = format!("usage: {}", without_names(&required.join(" ")));
+            // An argument that a release requires may become optional.
+            if usage.ends_with(']') && !usage.ends_with("[OPTIONS]") {
+                found.push(format!("{shortest} VALUE"));
+            }
+            found.push(shortest);
         }
         if !line.starts_with(' ') {
             section = line;
