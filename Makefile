@@ -258,7 +258,8 @@ lint: ## check the formatting, clippy's lints, and the dependencies (licences, s
 		guests/quickjs/build src/toolchain/rust/rustc-wrapper.sh $$(grep -lr '^#!.*bash' tests/typed)
 	shellcheck --external-sources benches/versus_peers/run tests/auction/run tests/harness/browser.sh
 	$(TOOLS)/ruff/bin/ruff check --no-cache $(addprefix tests/released/,library make projects upgrade) tests/typed/*.py \
-		tests/typed/run tests/typed/rust/run benches/figures.py benches/instances.py benches/tables.py deploy/bill-of-materials
+		tests/typed/run tests/typed/rust/run benches/figures.py benches/instances.py benches/live_delay \
+		benches/tables.py deploy/bill-of-materials
 
 .PHONY: audit
 audit: ## look for known vulnerabilities of the dependencies (downloads their database from GitHub)
