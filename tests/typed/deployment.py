@@ -59,7 +59,7 @@ def deploy(folder: Path, refusal: str = "") -> list[str]:
 
 def kill_after_a_step(folder: Path) -> str | None:
     """Returns the step, or `None` if the deployment has ended without one."""
-    command = [STATEHOUSE, "deploy"]
+    command = [STATEHOUSE, "deploy", "--replace-secrets"]
     with subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
         assert process.stdout
         printed = ""
