@@ -4,7 +4,7 @@
 //! run after an interruption simply plans the steps that are left.
 //!
 //! Promises: a refusal comes before the first step. Before each step and after the last, the plan is made
-//! anew from the cluster; a step that the first plan did not have shows another's change, and ends the
+//! again from the cluster; a step that the first plan did not have shows another's change, and ends the
 //! deployment.
 //!
 //! # Layout

@@ -26,7 +26,7 @@ pub struct Checks {
 
 impl Checks {
     /// Checks the component of the last build, and reports the results. Dropping the future cancels the
-    /// checks. With `roles`, an end user who has them sends the commands of the determinism check.
+    /// checks. With `roles`, an end user with those sends the commands of the determinism check.
     pub async fn run(
         &self,
         launcher: &Launcher,

@@ -119,7 +119,7 @@ impl Caller {
         }
     }
 
-    /// Whether this is a stranger, or a user who has `call` on a machine and none of `rights`.
+    /// Whether this is a stranger, or a user with `call` on a machine and none of `rights`.
     fn relies_on_calls(&self, node: &Node, machine: &str, rights: &[Right]) -> bool {
         let has_more =
             |user: User<'_>| !user.has_calls(machine) || rights.iter().any(|right| user.has(*right, machine));

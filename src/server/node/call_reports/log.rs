@@ -35,7 +35,7 @@ pub(super) fn is_of_another(position: &CallLogPosition, machine: &MachineRecord)
     position.group != 0 && (position.group, position.created_ms) != (machine.group, machine.created_ms)
 }
 
-/// Makes the position one of this machine. Returns a gap if it has to start anew.
+/// Makes the position one of this machine. Returns a gap if it has to start over.
 pub(super) fn begin(position: &mut CallLogPosition, machine: &MachineRecord) -> Option<LogRecord> {
     let former = is_of_another(position, machine).then(|| std::mem::take(position));
     (position.group, position.created_ms) = (machine.group, machine.created_ms);

@@ -16,7 +16,7 @@ impl Node {
         self.parts.live.count_subscriptions(&self.requester, calls)
     }
 
-    /// Refuses a call of a stranger who has caused too many crashes.
+    /// Refuses the call of a stranger at its limit on crashes.
     pub(crate) fn check_crashes(&self, machine: &str, request: &[u8]) -> Result<(), Error> {
         self.requester.check_crashes(machine, request)
     }

@@ -165,7 +165,7 @@ impl DevLogin {
         uri: &str,
         parameters: &mut QueryString,
     ) -> Result<ReturnAddress, OauthError> {
-        // Parsed by the rules of browsers, and written anew, so that the checked origin is the visited one.
+        // Parsed by the rules of browsers, and rewritten, so that the checked origin is the visited one.
         let url = Url::parse(uri).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
         let url = url.ok_or_else(|| {
             Error::Invalid(format!("cannot redirect to {}: expected an http or https address", shown(uri)))

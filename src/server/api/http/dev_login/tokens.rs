@@ -21,7 +21,7 @@ const KEY_FILE: &str = "dev-login.key";
 /// Maximum size of a user's name.
 const NAME_BYTES_MAX: usize = 64;
 
-/// A user who has logged in to an application.
+/// A logged-in user of an application.
 #[derive(Deserialize)]
 pub struct DevUser {
     #[serde(rename = "sub")]
