@@ -64,3 +64,21 @@ fn removed_tables_and_destinations_of_production_leave_the_node() {
     checkout.write("statehouse.toml", "[machines.shop]\npath = \"shop\"");
     assert!(!lists(&start(), "role", "shop"));
 }
+
+#[test]
+fn a_machine_that_holds_back_the_clients_and_roles_is_named() {
+    let checkout = Checkout::new();
+    checkout.write("fees.wasm", "not a component");
+    let mut command = program();
+    command.args(["module", "dev", "--no-checks"]).env("STATEHOUSE_CACHE_DIR", checkout.path("cache"));
+    let mut dev = Dev::start(command.env("PAYMENTS_SECRET", SECRET).current_dir(checkout.path("")));
+    assert_eq!(dev.next("failed")["machine"], "fees");
+    let waiting = dev.next("waiting");
+    assert_eq!(waiting["machines"], serde_json::json!(["fees"]));
+    assert!(waiting["message"].as_str().unwrap().contains("clients and the roles"), "{waiting}");
+    assert!(!checkout.path("client").exists());
+
+    checkout.save("fees.wasm", Variant::First);
+    dev.next("configured");
+    assert!(checkout.path("client").exists());
+}

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
+use crate::cli::application::Application;
 use crate::cli::lifecycle::Reached;
 use crate::cli::output;
 use crate::config::CLIENT_ADDRESS;
@@ -190,6 +191,24 @@ pub fn configured(is_json: bool, result: &anyhow::Result<()>) -> io::Result<()> 
             output::printable_lines(&why)
         )),
     }
+    Ok(())
+}
+
+/// Reports the missing machines that hold back the application's clients and roles, if it has any.
+pub fn waiting(is_json: bool, missing: &[String], application: &Application) -> io::Result<()> {
+    let has_clients = application.machines.iter().any(|machine| !machine.clients.is_empty());
+    let parts = match (has_clients, !application.access.roles.is_empty()) {
+        (true, true) => "generated clients and the roles",
+        (true, false) => "generated clients",
+        (false, true) => "roles",
+        (false, false) => return Ok(()),
+    };
+    let names = missing.join("`, `");
+    let text = format!("the {parts} are not updated until every machine runs: waiting for `{names}`");
+    if is_json {
+        return output::json(&json!({ "waiting": { "machines": missing, "message": text } }));
+    }
+    output::notice(text.as_str());
     Ok(())
 }
 

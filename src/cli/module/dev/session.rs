@@ -48,10 +48,13 @@ impl<'a> DevSession<'a> {
             // A machine may post a webhook at its creation. A failure repeats below, and is reported there.
             drop(session.configure_access(false).await);
             session.build().await?;
-            if session.targets.iter().all(|target| target.machine.module().is_some()) {
+            let missing = session.missing_machines();
+            if missing.is_empty() {
                 let result = session.configure().await;
                 report::configured(session.context.global.json, &result)?;
                 session.show_examples().await;
+            } else {
+                report::waiting(session.context.global.json, &missing, &session.application)?;
             }
             session.check_until_save().await?;
         }
@@ -93,6 +96,11 @@ impl<'a> DevSession<'a> {
             }
         }
         Ok(())
+    }
+
+    fn missing_machines(&self) -> Vec<String> {
+        let missing = self.targets.iter().filter(|target| target.machine.module().is_none());
+        missing.map(|target| target.machine.spec.name.clone()).collect()
     }
 
     /// Writes the clients of the running machines, and sets the roles that name their functions.
