@@ -11,11 +11,13 @@
 //! - `artifact`: builds modules, and recognizes those of the same sources
 //! - `plan`: the steps, and their output; `machines`, `access`: read the cluster, and plan their part
 //! - `checks`: uploads modules, and checks and rehearses upgrades
+//! - `overwrites`: covers the time between a reading and the next step
 
 pub(super) mod access;
 mod artifact;
 mod checks;
 mod machines;
+mod overwrites;
 mod plan;
 
 use std::path::PathBuf;
@@ -28,11 +30,13 @@ use futures_util::future;
 use self::access::{AccessState, Unlisted};
 use self::artifact::Artifact;
 use self::machines::{DeployedMachine, MachineTarget};
+use self::overwrites::OverwriteTimer;
 use self::plan::{DeployAction, DeployPlan};
 use super::application::{Application, FileUse, MachineOptions};
 use super::generate::GeneratedClient;
 use super::{Global, output};
 use crate::client::Client;
+use crate::time::Clock;
 
 /// How often, and at which interval, a node is asked again if it does not show a finished step yet.
 const LOOKS_MAX: u32 = 300;
@@ -188,32 +192,43 @@ impl Deployment<'_> {
                 "a dry run: nothing was changed"
             });
         }
-        self.confirm(plan).await?;
+        let mut timer = OverwriteTimer::default();
+        let mut since_reading = self.confirm(plan).await?;
         while let Some(position) = plan.steps.iter().position(|step| !step.is_done) {
             let (title, progress) = (plan.steps[position].title(), plan.progress());
             let notes = plan.steps[position].action.apply(self.client).await.with_context(|| {
                 format!("the deployment stopped {progress}, and can be run again: cannot {title}")
             })?;
-            plan.steps[position].is_done = true;
+            let step = &mut plan.steps[position];
+            step.is_done = true;
+            let warning = match step.action.can_overwrite() {
+                true => timer.record(&step.subject(), since_reading),
+                false => None,
+            };
             if !is_json {
                 output::notice(format_args!("done: {title}"));
                 notes.iter().for_each(|note| output::notice(format_args!("  {note}")));
+                warning.iter().for_each(|text| output::notice(format_args!("  warning: {text}")));
             }
-            plan.steps[position].details.extend(notes);
-            self.confirm(plan).await?;
+            step.details.extend(notes);
+            plan.warnings.extend(warning);
+            since_reading = self.confirm(plan).await?;
         }
         for target in &self.targets {
             target.await_tables(self.client).await?;
         }
-        // A guard may have fired meanwhile.
+        timer.wait().await;
+        // A guard may have fired meanwhile, or another deployment may have overwritten a step.
         self.confirm(plan).await?;
         report(if plan.steps.is_empty() { "nothing to change" } else { "deployed" })
     }
 
     /// Fails unless the cluster needs only the plan's open steps. Marks those that it no longer needs.
-    async fn confirm(&self, plan: &mut DeployPlan<'_>) -> anyhow::Result<()> {
+    /// Returns a clock that started before the last reading.
+    async fn confirm(&self, plan: &mut DeployPlan<'_>) -> anyhow::Result<Clock> {
         let stopped = format!("the deployment stopped {}", plan.progress());
         for _ in 0..LOOKS_MAX {
+            let since_reading = Clock::start();
             let view = self.options.read_cluster(self.client, self.application).await;
             let fresh = self.plan(&view.with_context(|| format!("{stopped}, and can be run again"))?)?;
             ensure!(fresh.refusals.is_empty(), "{stopped}:\n  {}", fresh.refusals.join("\n  "));
@@ -228,7 +243,7 @@ impl Deployment<'_> {
                 plan.steps.iter().filter(|it| !matches!(it.action, DeployAction::WriteClient(_)));
             if !of_cluster.any(|step| step.is_done && fresh.has(step)) {
                 plan.steps.iter_mut().for_each(|step| step.is_done |= !fresh.has(step));
-                return Ok(());
+                return Ok(since_reading);
             }
             tokio::time::sleep(LOOK_INTERVAL).await;
         }

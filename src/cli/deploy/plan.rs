@@ -54,6 +54,24 @@ pub enum DeployAction<'a> {
 }
 
 impl DeployAction<'_> {
+    /// Whether it replaces a value in the cluster even if that has changed since the last reading.
+    pub fn can_overwrite(&self) -> bool {
+        match self {
+            Self::SetDestination(_)
+            | Self::Configure(..)
+            | Self::Replicate(..)
+            | Self::SetAnonymous(_)
+            | Self::SetIssuer(_)
+            | Self::RemoveIssuer(_) => true,
+            // Creations and upgrades are conditional, and a change of grants leaves all other grants alone.
+            Self::Create(..)
+            | Self::Upgrade(_)
+            | Self::Grant(..)
+            | Self::Revoke(..)
+            | Self::WriteClient(_) => false,
+        }
+    }
+
     /// Makes the change, and returns notes for the user.
     pub async fn apply(&self, client: &Client) -> anyhow::Result<Vec<String>> {
         let late_nodes = match self {

@@ -6,6 +6,7 @@ mod access;
 mod bad_input;
 mod development;
 mod interruptions;
+mod overwrites;
 mod upgrades;
 
 use std::fs::{self, Permissions};
