@@ -178,7 +178,9 @@ function baseUrl(address) {
  * @param {string | undefined} token
  */
 function headersOf({ body, headers: own }, token) {
-  const headers = { ...own };
+  // In Node 20, adding a property to a copy made with `...` is slow.
+  /** @type {Record<string, string>} */
+  const headers = Object.assign({}, own);
   if (token !== undefined) headers["Authorization"] = `Bearer ${token}`.trimEnd();
   if (body !== undefined)
     headers["Content-Type"] = typeof body === "string" ? "application/json" : "application/octet-stream";
@@ -355,7 +357,8 @@ export class Connection {
     if (path !== LOGIN && this.#credentials !== undefined) this.#token ??= this.#logIn();
     const login = path === LOGIN ? undefined : this.#token;
     if (user.isRefused && !user.ended.aborted) await this.askForToken(attempts, true);
-    const token = await until(login ?? Promise.resolve(user.token), attempts.signal);
+    const token = await (login ? until(login, attempts.signal) : user.token);
+    attempts.signal.throwIfAborted();
     // A former user may still end their leases and their session.
     if (request.method !== "DELETE") attempts.checkUser();
     const node = this.#current;

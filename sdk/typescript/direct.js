@@ -8,6 +8,7 @@ import { concat } from "./json.js";
 
 /** An unused connection is closed before a proxy is likely to close it. */
 const IDLE_MS = 4000;
+const TARGETS_MAX = 1024;
 const DISPATCHERS = [1, 2].map((version) => Symbol.for(`undici.globalDispatcher.${version}`));
 const process = Reflect.get(globalThis, "process");
 const builtInFetch = String(globalThis.fetch).includes("internal/deps/undici") ? globalThis.fetch : undefined;
@@ -17,6 +18,11 @@ const builtInFetch = String(globalThis.fetch).includes("internal/deps/undici") ?
  * @type {Record<string, unknown>}
  */
 const agents = {};
+/**
+ * The parts of recent URLs. Node would parse a URL for each request, and copy all its fields several times.
+ * @type {Map<string, Record<"http" | "agent" | "host" | "port" | "path", any>>}
+ */
+const targets = new Map();
 /** @type {WeakMap<object, boolean>} */
 const builtInDispatchers = new WeakMap();
 
@@ -52,6 +58,19 @@ export function isDirect({ body = "" }) {
   );
 }
 
+/** @param {string} url */
+function addTarget(url) {
+  const { protocol, hostname, port, path } = process.getBuiltinModule("url").urlToHttpOptions(new URL(url));
+  const name = protocol === "https:" ? "https" : "http";
+  /** @type {any} */
+  const http = process.getBuiltinModule(name);
+  agents[name] ??= new http.Agent({ keepAlive: true, timeout: IDLE_MS });
+  const target = { http, agent: agents[name], host: hostname, port, path };
+  if (targets.size === TARGETS_MAX) targets.clear();
+  targets.set(url, target);
+  return target;
+}
+
 /**
  * @param {string} url
  * @param {Request} request
@@ -60,28 +79,22 @@ export function isDirect({ body = "" }) {
  * @returns {Promise<Answer>}
  */
 export function sendDirectly(url, { method, body }, headers, scope) {
-  const protocol = url.startsWith("https:") ? "https" : "http";
-  /** @type {any} */
-  const http = process.getBuiltinModule(protocol);
-  agents[protocol] ??= new http.Agent({ keepAlive: true, timeout: IDLE_MS });
+  const { http, agent, host, port, path } = targets.get(url) ?? addTarget(url);
   return new Promise((resolve, reject) => {
     scope.throwIfAborted();
-    const sent = http.request(
-      url,
-      { method, headers, agent: agents[protocol] },
-      (/** @type {any} */ response) => {
-        /** @type {Uint8Array[]} */
-        const chunks = [];
-        response.on("error", reject).on("data", (/** @type {Uint8Array} */ chunk) => chunks.push(chunk));
-        response.on("end", () =>
-          resolve({
-            status: response.statusCode,
-            index: response.headers["statehouse-index"],
-            bytes: concat(chunks),
-          }),
-        );
-      },
-    );
+    const sent = http.request({ agent, host, port, path, method, headers });
+    sent.on("response", (/** @type {any} */ response) => {
+      /** @type {Uint8Array[]} */
+      const chunks = [];
+      response.on("error", reject).on("data", (/** @type {Uint8Array} */ chunk) => chunks.push(chunk));
+      response.on("end", () =>
+        resolve({
+          status: response.statusCode,
+          index: response.headers["statehouse-index"],
+          bytes: concat(chunks),
+        }),
+      );
+    });
     scope.listeners.add(() => sent.destroy(new Error("the request was aborted")));
     sent.on("error", reject).end(body);
   });

@@ -18,8 +18,18 @@ const RENEWAL_PART = 1 / 3;
  * @param {string} [key]
  */
 export function sendWithKey(connection, attempts, request, key = randomKey()) {
-  const keyed = { ...request, headers: { "Idempotency-Key": key } };
+  const keyed = withHeaders(request, { "Idempotency-Key": key });
   return connection.retry(attempts, () => connection.send(attempts, keyed, true));
+}
+
+/**
+ * Returns a copy with headers. In Node 20, `{ ...request, headers }` is slow both to create and to read.
+ * @param {Request} request
+ * @param {Record<string, string>} headers
+ * @returns {Request}
+ */
+function withHeaders(request, headers) {
+  return Object.assign({}, request, { headers });
 }
 
 /** Pages without TLS have no `crypto.randomUUID`. */
@@ -67,6 +77,8 @@ class Session {
    * @param {Signal} signal
    */
   async acquire(signal) {
+    // No call waits while there is room.
+    if (this.#hasRoom()) return this.#takeNumber();
     /** @type {(number: number) => void} */
     let waiter;
     /** @type {Promise<number>} */
@@ -74,7 +86,6 @@ class Session {
       waiter = resolve;
       this.#waiting.add(waiter);
     });
-    this.#admit();
     return await until(granted, signal).catch((error) => {
       this.#waiting.delete(waiter);
       granted.then((number) => this.release(number));
@@ -90,11 +101,19 @@ class Session {
 
   #admit() {
     for (const waiter of this.#waiting) {
-      if (this.#next > this.acknowledged + this.window) return;
+      if (!this.#hasRoom()) return;
       this.#waiting.delete(waiter);
-      this.#inFlight.add(this.#next);
-      waiter(this.#next++);
+      waiter(this.#takeNumber());
     }
+  }
+
+  #hasRoom() {
+    return this.#next <= this.acknowledged + this.window;
+  }
+
+  #takeNumber() {
+    this.#inFlight.add(this.#next);
+    return this.#next++;
   }
 }
 
@@ -131,18 +150,22 @@ export class Sessions {
   async send(attempts, request) {
     const connection = this.#connection;
     for (;;) {
-      const session = await connection.retry(attempts, () => until(this.#open(), attempts.signal));
+      const session =
+        this.#active() ?? (await connection.retry(attempts, () => until(this.#open(), attempts.signal)));
       if (!session) return await sendWithKey(connection, attempts, request);
       const number = await session.acquire(attempts.signal);
       try {
         return await connection.retry(attempts, async () => {
-          await until(this.#renewIfDue(session), attempts.signal);
+          const renewal = this.#renewIfDue(session);
+          if (renewal) await until(renewal, attempts.signal);
+          if (session.hasEnded)
+            throw new Problem("SESSION_EXPIRED", `session ${session.id} has ended`, false);
           const headers = {
             "Statehouse-Session": session.id,
             "Statehouse-Number": String(number),
             "Statehouse-Acknowledged": String(session.acknowledged),
           };
-          return await connection.send(attempts, { ...request, headers }, true);
+          return await connection.send(attempts, withHeaders(request, headers), true);
         });
       } catch (error) {
         if (!(error instanceof Problem && error.reason === "SESSION_EXPIRED")) throw error;
@@ -158,14 +181,18 @@ export class Sessions {
 
   /** The request that closes the session, if there is one. */
   closeRequest() {
-    const session = this.#current;
-    if (!session || session.hasEnded) return undefined;
+    const session = this.#active();
+    if (!session) return undefined;
     return /** @type {Request} */ ({ method: "DELETE", path: `${this.#path}/-/sessions/${session.id}` });
+  }
+
+  #active() {
+    return this.#current?.hasEnded ? undefined : this.#current;
   }
 
   async #open() {
     if (this.#usesKeys) return undefined;
-    if (this.#current && !this.#current.hasEnded) return this.#current;
+    if (this.#active()) return this.#current;
     const sentAt = Date.now();
     const body = `{"ttl-ms":"${this.#ttlMs}"}`;
     // After a lost answer there may be a second session, which expires by itself.
@@ -191,13 +218,11 @@ export class Sessions {
   }
 
   /** @param {Session} session */
-  async #renewIfDue(session) {
-    const sentAt = Date.now();
-    if (!session.hasEnded && Math.abs(sentAt - session.renewedAt) >= this.#ttlMs * RENEWAL_PART) {
-      session.renewal ??= this.#renew(session, sentAt);
-      await session.renewal;
-    }
-    if (session.hasEnded) throw new Problem("SESSION_EXPIRED", `session ${session.id} has ended`, false);
+  #renewIfDue(session) {
+    const now = Date.now();
+    if (session.hasEnded || Math.abs(now - session.renewedAt) < this.#ttlMs * RENEWAL_PART) return undefined;
+    session.renewal ??= this.#renew(session, now);
+    return session.renewal;
   }
 
   /**

@@ -531,3 +531,29 @@ test("a command whose answer breaks off is sent again with its number", async (c
   assert.equal(await add(), 42);
   assert.deepEqual(sent("add"), ["1 1 0", "1 1 0"]);
 });
+
+test("a call that is cancelled at once is not sent, also in an open session", async (context) => {
+  const { client, add, sent } = await cluster(context, () => undefined);
+  await add();
+  const controller = new AbortController();
+  const { signal } = controller;
+  const calls = [
+    add({ signal }),
+    add({ signal, idempotencyKey: "k" }),
+    client.sendQuery(SUM, {}, { signal }),
+  ];
+  controller.abort();
+  await Promise.all(calls.map((call) => assert.rejects(call, { reason: "CANCELLED", applied: "no" })));
+  await add();
+  assert.deepEqual([sent("add"), sent("sum")], [["1 1 0", "1 3 2"], []]);
+});
+
+test("each call keeps the host and the prefix of its address, and its own parameters", async (context) => {
+  const { addresses, requests } = await cluster(context, () => undefined);
+  const client = new Client({ addresses: `${addresses[1]}/ä b/`, machine: "m" });
+  for (const minIndex of [1n, 2n, 1n]) {
+    await client.sendQuery(SUM, {}, { minIndex });
+    const { headers, path } = requests.at(-1);
+    assert.equal(headers.host + path, `${addresses[1]}/%C3%A4%20b/v1/machines/m/sum?_min_index=${minIndex}`);
+  }
+});
