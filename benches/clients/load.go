@@ -1,9 +1,10 @@
-// Load sends transfers, and prints their number.
+// Load sends transfers for the seconds on each line of its input, and prints their number.
 //
-//	load URL CLIENTS CALLERS SECONDS
+//	load URL CLIENTS CALLERS
 package main
 
 import (
+	"bufio"
 	"context"
 	"fmt"
 	"log"
@@ -23,10 +24,16 @@ func main() {
 		clients[at] = must(client.New(client.Config{Addresses: os.Args[1:2], Machine: "bank"}))
 		defer clients[at].Close()
 	}
-	end := time.Now().Add(time.Duration(number(4)) * time.Second)
+	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+		fmt.Println(round(clients, number(3), must(time.ParseDuration(lines.Text()+"s"))))
+	}
+}
+
+func round(clients []*client.Client, callerCount int, duration time.Duration) int64 {
+	end := time.Now().Add(duration)
 	var count atomic.Int64
 	var callers sync.WaitGroup
-	for caller := range number(3) {
+	for caller := range callerCount {
 		callers.Add(1)
 		go func() {
 			defer callers.Done()
@@ -37,7 +44,7 @@ func main() {
 		}()
 	}
 	callers.Wait()
-	fmt.Println(count.Load())
+	return count.Load()
 }
 
 func must[T any](value T, err error) T {

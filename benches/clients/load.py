@@ -1,4 +1,7 @@
-"""Sends transfers, and prints their number: `load.py URL CLIENTS CALLERS SECONDS`."""
+"""Sends transfers for the seconds on each line of its input, and prints their number.
+
+load.py URL CLIENTS CALLERS
+"""
 
 import sys
 import time
@@ -6,12 +9,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 from statehouse.client import Client
 
-client_count, callers, seconds = map(int, sys.argv[2:])
+client_count, callers = map(int, sys.argv[2:])
 clients = [Client(sys.argv[1], "bank") for _ in range(client_count)]
-end = time.monotonic() + seconds
 
 
-def call(caller: int) -> int:
+def call(caller: int, end: float) -> int:
     count, transfer = 0, b'{"transfer":{"source":"A","target":"%d","amount":"1"}}' % caller
     while time.monotonic() < end:
         clients[caller % client_count].apply(transfer)
@@ -20,6 +22,8 @@ def call(caller: int) -> int:
 
 
 with ThreadPoolExecutor(callers) as pool:
-    print(sum(pool.map(call, range(callers))))
+    for seconds in sys.stdin:
+        ends = [time.monotonic() + float(seconds)] * callers
+        print(sum(pool.map(call, range(callers), ends)), flush=True)
 for client in clients:
     client.close()
