@@ -8,19 +8,21 @@ import copy
 import functools
 import sys
 from collections.abc import Callable, Iterable, Sequence
+from inspect import CO_VARARGS, CO_VARKEYWORDS
 from typing import Any, Final, TypeAlias
 
 from . import context, cursor
 from .context import Context, Imports, UnknownLeaseError
 from .copies import Undo, copies
+from .fast.source import Source
 from .outbox import Messages, Outcome
 from .values import Refusal
 
 UNDO_BYTES_MAX: Final = 8 << 20
 """Half of the bytes that an input may write."""
 CLEARED_ROWS_MAX: Final = 10_000
-CATCHES_NOTHING: Final = "_statehouse_catches_nothing"
-"""A global of generated code that calls an input's function, if that function has no `try` or `with`."""
+CATCHES_NOTHING: Final = f"{__name__}.catches_nothing"
+"""The module name of generated code that calls an input's function, if the latter has no `try` or `with`."""
 
 failures: list[str] = []
 """Why the input under way must not succeed."""
@@ -32,36 +34,67 @@ class UndoError(RuntimeError):
 
 def atomic(function: Callable[..., Any]) -> Callable[..., Any]:
     """Wraps a function so that an exception undoes its effects."""
-
-    @functools.wraps(function)
-    def call(*args: Any, **kwargs: Any) -> Any:
-        host = context.current
-        if host is None:
-            return function(*args, **kwargs)
-        # If the caller is such a function, an exception ends the input, and the host undoes that.
-        if CATCHES_NOTHING in sys._getframe(2).f_globals:
+    code = function.__code__
+    # Packing and unpacking arguments costs three times as much as a call.
+    parameters, packed = "*args, **kwargs", "args, kwargs"
+    names = code.co_varnames[: code.co_argcount]
+    is_plain = not (code.co_flags & (CO_VARARGS | CO_VARKEYWORDS) or code.co_kwonlyargcount)
+    if is_plain and not (code.co_posonlyargcount or any(name.startswith("_") for name in names)):
+        parameters = "".join(f"{name}, " for name in names)
+        packed = f"({parameters}), {{}}"
+    source = Source(
+        _function=function, _module_of=_module_of_frame, _run=_run, _note=_note_failure, _Any=BaseException
+    )
+    # If the caller catches nothing, an exception ends the input, and the host undoes that.
+    call = source.define(f"""
+        def call({parameters}):
+            if _module_of(2) != {CATCHES_NOTHING!r}:
+                return _run(_function, {packed})
             try:
-                return function(*args, **kwargs) if kwargs else function(*args)
-            except BaseException as error:
-                failures.append(
-                    f"{function.__name__} raised {type(error).__name__}, and a built-in function caught "
-                    "that, so it was not undone: call it directly, inside `try`"
-                )
+                return _function({parameters})
+            except _Any as _error:
+                _note(_function, _error)
                 raise
-        if type(host) is _Transaction:
-            return host.run(function, args, kwargs)
-        context.current = transaction = _Transaction(host)
-        copies.undo = transaction.undo
-        try:
-            answer = transaction.run(function, args, kwargs)
-        finally:
-            context.current, copies.undo = host, None
-            transaction.undo.clear()
-        for effect, arguments in transaction.deferred:
-            effect(*arguments)
-        return answer
+    """)["call"]
+    if call.__code__.co_argcount:
+        call.__defaults__ = function.__defaults__
+    return functools.update_wrapper(call, function)
 
-    return call
+
+if sys.version_info >= (3, 12):
+    _module_of_frame = sys._getframemodulename
+else:
+
+    def _module_of_frame(depth: int) -> str | None:
+        try:
+            return sys._getframe(depth + 1).f_globals.get("__name__")
+        except ValueError:
+            return None
+
+
+def _note_failure(function: Callable[..., Any], error: BaseException) -> None:
+    failures.append(
+        f"{function.__name__} raised {type(error).__name__}, and a built-in function caught "
+        "that, so it was not undone: call it directly, inside `try`"
+    )
+
+
+def _run(function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
+    host = context.current
+    if host is None:
+        return function(*args, **kwargs)
+    if type(host) is _Transaction:
+        return host.run(function, args, kwargs)
+    context.current = transaction = _Transaction(host)
+    copies.undo = transaction.undo
+    try:
+        answer = transaction.run(function, args, kwargs)
+    finally:
+        context.current, copies.undo = host, None
+        transaction.undo.clear()
+    for effect, arguments in transaction.deferred:
+        effect(*arguments)
+    return answer
 
 
 _Saved: TypeAlias = dict[int, tuple[Any, Any]]

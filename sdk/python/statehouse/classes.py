@@ -48,6 +48,13 @@ class Layout:
             is_usual and code and code.co_varnames[1 : code.co_argcount] == tuple(self._fields)
         )
         """Whether calling the class with the fields in order does the same as `restore`."""
+        has_hooks = "__del__" in members or inspect.isfunction(cls.__getattribute__)
+        has_getters = any(
+            inspect.isdatadescriptor(each) and not inspect.ismemberdescriptor(each)
+            for each in map(members.get, self._fields)
+        )
+        self.only_holds_fields = self.takes_positions and not (has_hooks or has_getters)
+        """Whether building, reading and dropping an instance runs no code of the program."""
 
     def restore(self, values: Mapping[str, object]) -> Any:
         """Rebuilds a value that has been initialized before, as `pickle` does: without `__post_init__`."""

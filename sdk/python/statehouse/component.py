@@ -9,14 +9,18 @@ from types import MethodType, ModuleType
 from typing import Any, NoReturn
 
 from . import calls, context, schema, sources, table
-from .context import NoMessagesError, TooManyLeasesError, UnknownLeaseError
+from .codec import STRICT
+from .context import Context, NoMessagesError, TooManyLeasesError, UnknownLeaseError
 from .describe import describe
+from .fast.events import inline_events
+from .fast.host import add_shortcut
 from .machine import DESCRIBE, Machine
 from .outbox import BadNameError, Messages, OutboxFullError, Outcome, Status, TooFarError, TooLargeError
 from .refusals import RefusedError
 from .values import DeclarationError
 
-_Err = importlib.import_module("componentize_py_types").Err
+_results = importlib.import_module("componentize_py_types")
+_Err = _results.Err
 _events, _identity, _leases, _store, _types = (
     importlib.import_module(f"wit_world.imports.{name}")
     for name in ("events", "identity", "leases", "store", "types")
@@ -98,6 +102,13 @@ class _NodeMessages:
         return TooLargeError(size) if failure is self._failure.TOO_LARGE else OutboxFullError()
 
 
+class _Put:
+    """Stands for `Kind.PUT`. The runtime reads only `value`, which is a slower property in an enum."""
+
+    __slots__ = ()
+    value = _events.Kind.PUT.value
+
+
 class _NodeImports:
     """The node's functions, without the build's checks of their arguments: the library passes only bytes."""
 
@@ -118,6 +129,9 @@ class _NodeImports:
         self.claims: Callable[[], str] = inspect.unwrap(profile.claims) if profile else _without_profile
         self._scan = inspect.unwrap(_store.scan)
         self.emit: Callable[[bytes, bytes], None] = MethodType(inspect.unwrap(_events.emit), _events.Kind.PUT)
+        add_shortcut(self, "get", self.get)
+        add_shortcut(self, "set", self.set)
+        add_shortcut(self, "emit", inspect.unwrap(_events.emit), _Put())
 
     def scan(self, start: bytes, end: bytes, limit: int, backward: bool) -> list[tuple[bytes, bytes]]:
         return [(pair.key, pair.value) for pair in self._scan(start, end, limit, backward)]
@@ -128,18 +142,50 @@ class _NodeImports:
         return self._messages
 
 
+def _construct_with(name: str, function: Callable[..., object]) -> None:
+    """Makes the runtime call a function in place of one of the bindings' dataclasses."""
+    # The runtime of a quick build already holds the class. That of a full build looks it up afterwards.
+    getattr(_types, name).__new__ = lambda _, *fields: function(*fields)
+    setattr(_types, name, function)
+
+
+def _shorten_entry(machine: Machine) -> type:
+    """Makes the runtime pass the library's `Context` and a command's bytes, without objects in between.
+
+    Returns the class of those contexts.
+    """
+    members = {"__module__": Context.__module__, "__slots__": (), "__init__": object.__init__}
+    blank, events = type("Context", (machine.context_class,), members), machine.event
+
+    def new_context(index: int, _offset: int, time_ms: int, revision: int) -> Context:
+        ctx: Context = blank()
+        ctx._events = events
+        ctx.index = index
+        ctx.time_ms = time_ms
+        ctx.revision = revision
+        ctx.previous_module = None
+        return ctx
+
+    _construct_with("Context", new_context)
+    _construct_with("Input_Command", bytes.__bytes__)
+    # The runtime wraps each answer only to read its `value` again. A built-in class does that much faster.
+    vars(_results)["Ok"] = StopIteration
+    return blank
+
+
 def behavior_of(module: ModuleType) -> type:
     """Checks a machine's declarations, and returns the class that the component exports.
 
     This runs during the build, so every instance starts with its codecs and its description in memory.
     """
+    messages = _NodeMessages(sys.modules[_MESSAGES]) if _MESSAGES in sys.modules else None
+    host = _NodeImports(messages)
     machine = Machine(module)
     machine.check_complete()
     sources.check_portable(module, list(sys.modules.values()))
     for remote in calls.declared:
         remote.prepare()
     descriptions = {DESCRIBE: describe(machine).encode()}
-    messages = _NodeMessages(sys.modules[_MESSAGES]) if _MESSAGES in sys.modules else None
 
     def find_tables() -> None:
         machine.set_tables(table.declared)
@@ -150,18 +196,26 @@ def behavior_of(module: ModuleType) -> type:
         context.tables = machine.tables
 
     find_tables()
-    new_context, event = machine.context_class, machine.event
-    context.current = _NodeImports(messages)
+    new_context, event, runners = machine.context_class, machine.event, machine.command_runners
+    context.current = host
+    input_context = _shorten_entry(machine)
+    if event:
+        for name in sorted({each.entry.__module__ for each in machine.functions} & sys.modules.keys()):
+            inline_events(sys.modules[name], event, input_context)
 
     class Behavior:
         # The build calls this after it has run the imports inside functions.
         statehouse_find_tables = staticmethod(find_tables)
 
-        def apply(self, at: Any, given: Any) -> bytes:
-            ctx, value = new_context(event, at.index, at.time, at.revision), given.value
+        def apply(self, ctx: Context, given: Any) -> bytes:
             try:
-                if type(given) is _types.Input_Command:
-                    return machine.apply(ctx, value)
+                if type(given) is bytes:
+                    # `Machine.apply`, without the cost of calling it.
+                    head, _, rest = given.partition(b":")
+                    if (run := runners.get(head)) is not None and (answer := run(ctx, rest)) is not None:
+                        return answer
+                    return machine.dispatch(ctx, given, machine.commands, "command", STRICT)
+                value = given.value
                 if isinstance(given, _types.Input_LeaseEnded):
                     return machine.lease_ended(ctx, value.lease, value.keys)
                 if isinstance(given, _types.Input_Created):

@@ -109,7 +109,7 @@ class Copies:
         is_read = identity in self._read and self._belongs_to(self._read[identity], stored)
         if is_read or (identity in self._own and self._belongs_to(self._own[identity], stored)):
             _, _, before, _, time, _, _ = (self._read if is_read else self._own)[identity]
-            if snapshot(value) != (before.stored if type(before) is _Refused else before):
+            if (now := snapshot(value)) != (before.stored if type(before) is _Refused else before):
                 if time < self._changed.get(stored, 0):
                     raise LostChangeError(
                         f"{_row_name(key, stored)} was changed through two copies, and the second would "
@@ -118,6 +118,11 @@ class Copies:
                 self._put(self._changed, stored, self.time)
             if is_read and identity in self._own:
                 self._put(self._own, identity, None)
+            if is_read and self.size <= self._sweep_size:
+                size += len(stored) + _OVERHEAD_BYTES
+                self.size += size
+                self._put(self._read, identity, (value, snapshot, now, stored, self.time, key, size))
+                return
         else:
             if reads := self._reads.get(stored):
                 if len(reads) > 1:

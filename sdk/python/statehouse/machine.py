@@ -323,7 +323,7 @@ class Machine:
         self._tasks_by_any_name = {
             name: function for function in self.tasks.values() for name in (function.name, *function.formerly)
         }
-        self._command_runners, self._query_runners = _runners(self.commands), _runners(self.queries)
+        self.command_runners, self._query_runners = _runners(self.commands), _runners(self.queries)
         self.context_class = context_class(self.event)
         self.on_create = self._hook("on_create")
         self.on_upgrade = self._hook("on_upgrade")
@@ -379,22 +379,21 @@ class Machine:
     def apply(self, context: Context, request: bytes, mode: int = STRICT) -> bytes:
         """Runs a command, or a task if a timer or reply names it."""
         head, _, rest = request.partition(b":")
-        if (run := self._command_runners.get(head)) is not None and (
-            answer := run(context, rest)
-        ) is not None:
+        if (run := self.command_runners.get(head)) is not None and (answer := run(context, rest)) is not None:
             return answer
-        return self._dispatch(context, request, self.commands, "command", mode)
+        return self.dispatch(context, request, self.commands, "command", mode)
 
     def query(self, context: Context, request: bytes, mode: int = STRICT) -> bytes:
         """Runs a query."""
         head, _, rest = request.partition(b":")
         if (run := self._query_runners.get(head)) is not None and (answer := run(context, rest)) is not None:
             return answer
-        return self._dispatch(context, request, self.queries, "query", mode)
+        return self.dispatch(context, request, self.queries, "query", mode)
 
-    def _dispatch(
+    def dispatch(
         self, context: Context, request: bytes, functions: dict[str, Function], kind: str, mode: int
     ) -> bytes:
+        """Runs a request that no generated code has read."""
         found = _parse(request, DEPTH_MAX + 1)
         if type(found) is not tuple or len(found) != 1:
             raise bad_request(f'expected {{"FUNCTION":{{ARGUMENTS}}}}, found {show(found)}')

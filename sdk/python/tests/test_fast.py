@@ -16,6 +16,8 @@ import pytest
 from conftest import Load
 
 from statehouse import F32, S8, U16, U32, U64, Char, MismatchError, Table, Variant, context
+from statehouse.fast import host as fast_host
+from statehouse.fast.events import inline_events
 from statehouse.fast.tables import specialize
 from statehouse.machine import Machine
 from statehouse.testing import CrashError, Host, RefusedError
@@ -181,14 +183,14 @@ def test_calls_and_events_agree(load: Load) -> None:
             return count, tags
     """)
     fast, general = (Host(module, fresh_globals=False) for _ in range(2))
-    general._machine._command_runners.clear()
+    general._machine.command_runners.clear()
     general._machine.context_class = context.Context
     say, generator = general._machine.commands["say"], Generator(1)
     say._write_answer = say.encode_answer
     for key, count in itertools.product([None, *TEXTS], [None, 0, 200, -1]):
         request = say.signature.request("say", (key, count), {"tags": generator.sample(TEXTS, 2)})
         expected = outcome(general.apply, request)
-        with patch.object(Machine, "_dispatch", None):
+        with patch.object(Machine, "dispatch", None):
             assert outcome(fast.apply, request) == expected
         for damaged in map(generator.damaged, [request] * 10):
             assert outcome(fast.apply, damaged) == outcome(general.apply, damaged)
@@ -223,3 +225,167 @@ def test_a_subclass_of_table_may_have_its_own_store(load: Load) -> None:
             return scores[name]
     """)
     assert Host(module).call(module.add, "ann") == 1
+
+
+@pytest.mark.parametrize("hint", [int, U64, S8, U16])
+def test_integer_rows_agree(hint: Any) -> None:
+    fast, general = (Table("numbers", key=str, value=hint) for _ in range(2))
+    specialize(fast)
+    numbers = [0, 1, 9, 10, 99, 127, 128, 65536, 10**18 - 1, 10**18, 2**63, 2**64, 10**30]
+    forms = [b"%d", b"-%d", b"+%d", b"0%d", b" %d", b"%d\f", b"1_%d"]
+    ends = [b"", b'"', b"1"]
+    for number, form, left, right in itertools.product(numbers, forms, ends, ends):
+        row = left + form % number + right
+        assert outcome(fast.read_value, "", b"", row) == outcome(general.read_value, "", b"", row), row
+
+
+def test_an_update_finds_its_former_entries_whatever_was_read_last(load: Load) -> None:
+    source = """
+        @dataclass
+        class Pet:
+            name: str
+            age: int | None
+
+        class General(Table): ...
+
+        pets = CLASS("pets", key=tuple[str, U8], value=Pet, index=["name", ("age", "name")])
+
+        @command
+        def copy(source: U8, target: U8, name: str, age: int | None) -> None:
+            pet = pets.get(("é", source)) or Pet("", None)
+            if source == target:
+                pet.name, pet.age = name, age
+            pets["é", target] = pet
+    """
+    modules, generator = [load(source.replace("CLASS", cls)) for cls in ("Table", "General")], Generator(2)
+    hosts = [Host(module, fresh_globals=False) for module in modules]
+    for _ in range(100):
+        keys, name = generator.choices(range(2), k=2), generator.choice(["a", "甘", "\0", '"'])
+        age = generator.choice([None, -1])
+        for host, module in zip(hosts, modules, strict=True):
+            host.call(module.copy, keys[0], keys[1], name, age)
+        assert hosts[0]._state.rows == hosts[1]._state.rows
+
+
+EMITTING = """
+    @dataclass
+    class Part:
+        text: str
+        count: U8 | None = None
+
+    @dataclass
+    class Doubled:
+        text: str
+        def __post_init__(self): self.text *= 2
+
+    class Empty(Event): ...
+    class One(Event):
+        part: Part
+    class Two(Event):
+        count: U8
+        part: Doubled
+    class Loose(Event):
+        text: str | None
+        count: U8 | None
+
+    def stray(part):
+        part.extra = 1
+        return part
+
+    @command
+    def send(ctx: Context) -> None:
+        steps = iter([a, b])
+        ctx.emit(ARGUMENTS)
+"""
+
+
+@pytest.mark.parametrize(
+    ("arguments", "is_inlined"),
+    [
+        ("Empty()", True),
+        ("Empty(), a", True),
+        ("One(Part(a, b)), key=a", True),
+        ("One(Part(a))", True),
+        ("One(stray(Part(a, b)))", True),
+        ("One(part=Part(count=next(steps), text=next(steps)))", True),
+        ("Two(next(steps), Doubled('x')), next(steps)", True),
+        ("One(Part(*[a, b], count=1))", True),
+        ("One(Part(a, text=b))", True),
+        ("One(Part(a, b), 1)", False),
+        ("Loose(a, b)", False),
+        ("Empty(), *[a]", False),
+        ("Empty(), name=a", False),
+        ("Part(a, b)", False),
+    ],
+)
+def test_inlined_events_agree(load: Load, arguments: str, is_inlined: bool) -> None:
+    module = load(EMITTING.replace("ARGUMENTS", arguments))
+    events, send = Machine(module).event, module.send.__wrapped__
+    assert events
+
+    def results() -> list[object]:
+        found: list[object] = []
+        with patch.object(context, "current", types.SimpleNamespace(emit=lambda *pair: found.append(pair))):
+            for module.a, module.b in itertools.product([*TEXTS, *STRANGERS], repeat=2):
+                try:
+                    send(context.Context(events, 0, 0, 0))
+                except (TypeError, MismatchError) as error:
+                    found.append(f"{type(error).__name__}: {error}")
+        return found
+
+    expected = results()
+    inline_events(module, events, context.Context)
+    assert ("emit" not in send.__code__.co_names) == is_inlined
+    assert results() == expected
+    if is_inlined:
+        with patch.object(context.Context, "emit", None):
+            assert [each for each in results() if type(each) is tuple] == [
+                each for each in expected if type(each) is tuple
+            ]
+
+
+def test_inlining_respects_other_receivers_and_replaced_classes(load: Load) -> None:
+    module = load(EMITTING.replace("ARGUMENTS", "One(Part(a, b))"))
+    events, send, found = Machine(module).event, module.send.__wrapped__, list[object]()
+    assert events
+    inline_events(module, events, context.Context)
+    module.a, module.b = "x", 1
+    with patch.object(context, "current", types.SimpleNamespace(emit=lambda _, data: found.append(data))):
+        send(types.SimpleNamespace(emit=found.append))
+        with patch.object(module, "One", lambda _: module.Empty()):
+            send(context.Context(events, 0, 0, 0))
+    assert found == [module.One(module.Part("x", 1)), b'"empty"']
+
+
+@pytest.mark.parametrize(("call", "row"), [("(7, [key])", 7), ("(7, [key], 1)[0]", None)])
+def test_only_a_forwarding_binding_of_the_current_host_is_bypassed(call: str, row: int | None) -> None:
+    runtime = types.SimpleNamespace(call_import=lambda number, _: b"%d" % number)
+    binding = eval(
+        f"lambda key: componentize_py_runtime.call_import{call}", {"componentize_py_runtime": runtime}
+    )
+    node, table = Store(), Table("numbers", key=str, value=U16)
+    with patch.dict(fast_host._shortcuts):
+        fast_host.add_shortcut(node, "get", binding)
+        specialize(table)
+    for host, expected in ((node, row), (Store(), None)):
+        with patch.object(context, "current", host):
+            assert table.get("a") == expected
+
+
+def test_inner_commands_take_every_kind_of_argument(load: Load) -> None:
+    module = load("""
+        @command
+        def plain(args: int, call: int = 2) -> int:
+            return args * call
+
+        @command
+        def named(first: int = 1, *, second: int) -> int:
+            return first - second
+
+        @command
+        def outer() -> list[int]:
+            return [plain(3), plain(call=5, args=3), named(second=4)]
+    """)
+    assert Host(module).call(module.outer) == module.outer() == [6, 15, -3]
+    with pytest.raises(TypeError, match=r"^plain\(\) missing 1 required positional argument: 'args'"):
+        module.plain()

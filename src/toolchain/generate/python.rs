@@ -26,8 +26,8 @@ macro_rules! with_library {
             "client/runtime.py", "client/session.py", "client/signature.py", "client/stream.py",
             "client/tasks.py", "client/threads.py", "client/tokens.py",
             "client/transport.py", "client/watch.py",
-            "fast/__init__.py", "fast/functions.py", "fast/reading.py", "fast/source.py", "fast/tables.py",
-            "fast/writing.py")
+            "fast/__init__.py", "fast/events.py", "fast/functions.py", "fast/host.py", "fast/reading.py",
+            "fast/source.py", "fast/tables.py", "fast/writing.py")
     };
     (@ $($own:expr),*; $readme:literal, $($file:literal),*) => {
         &[

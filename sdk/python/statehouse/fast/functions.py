@@ -1,16 +1,18 @@
 """Generates the code that takes a request to its function and back, and that emits a machine's events."""
 
 import inspect
+import textwrap
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeAlias
 
-from .. import atomic, context
+from .. import atomic
 from ..codec import VariantCodec
 from ..context import Context
 from ..copies import copies
+from .host import calling
 from .reading import Reader, UnsupportedError, dict_of
-from .source import HOST, Source
-from .writing import Writer, writing
+from .source import Source
+from .writing import Writer, event_key, writing
 
 if TYPE_CHECKING:
     from ..machine import Function
@@ -35,10 +37,10 @@ def answer_writer(function: "Function") -> Callable[[object], bytes]:
 def _answering(source: Source, function: "Function") -> str:
     return f"""
             try:
-                data = {writing(source, function.answer, "answer")}
+                return {writing(source, function.answer, "answer")}
             except Exception:
-                data = None
-            return function.encode_answer(answer) if data is None else data
+                pass
+            return function.encode_answer(answer)
     """
 
 
@@ -90,7 +92,7 @@ def _direct(function: "Function", second: Runner) -> Runner:
         function=function, entry=function.entry, second=second, copies=copies, failures=atomic.failures
     )
     if not function.entry.__code__.co_exceptiontable:
-        source.scope[atomic.CATCHES_NOTHING] = True
+        source.scope["__name__"] = atomic.CATCHES_NOTHING
     reading, values = _reading(source, function, has_escapes=False)
     arguments = ["context"] * function.takes_context
     for name, parameter in function.signature.callable.parameters.items():
@@ -103,36 +105,32 @@ def _direct(function: "Function", second: Runner) -> Runner:
             try:
                 {reading}
             except Exception:
-                if b"\\\\" not in rest:
-                    return None
+                pass
             else:
-                rest = None
-            if rest is not None:
-                return second(context, rest)
-            copies.is_tracking = {function.kind != "query"}
-            try:
-                answer = entry({", ".join(arguments)})
-            except BaseException as error:
-                function.abort(error)
-                raise
-            copies.is_tracking = False
-            if failures or copies.size:
-                function.finish()
-            {_answering(source, function)}
+                copies.is_tracking = {function.kind != "query"}
+                try:
+                    answer = entry({", ".join(arguments)})
+                except BaseException as error:
+                    function.abort(error)
+                    raise
+                copies.is_tracking = False
+                if failures or copies.size:
+                    function.finish()
+                {textwrap.indent(_answering(source, function), "    ")}
+            return second(context, rest) if b"\\\\" in rest else None
     """)["run"]
     return run
 
 
 def context_class(events: VariantCodec | None) -> type[Context]:
     """Returns a subclass of `Context` with a faster `emit`."""
-    source, branches = Source(Context=Context, context=context), ""
+    source, branches = Source(Context=Context), ""
     for case in list(events.by_name.values() if events else ())[:EVENTS_MAX]:
         writer = Writer(source)
         branches += f"""
                 elif cls is {source.constant(case.cls)}:
                     data = {writer.encoding(writer.case(case, "event"))}
-                    name = {case.name.encode()!r} if key is None or key == "" else encode(key)"""
-    source.scope["encode"] = str.encode
+                    name = {event_key(source, case)}"""
     methods = source.define(f"""
         def emit(self, event, key=None):
             cls = type(event)
@@ -140,12 +138,11 @@ def context_class(events: VariantCodec | None) -> type[Context]:
                 if False:
                     pass{branches}
                 else:
-                    data = None
+                    raise TypeError
             except Exception:
-                data = None
-            if data is None:
-                Context.emit(self, event, key)
+                pass
             else:
-                {HOST}.emit(name, data)
+                return {calling(source, "emit", "name, data")}
+            Context.emit(self, event, key)
     """)
     return type("Context", (Context,), {"__module__": Context.__module__, "__slots__": (), **methods})

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable, Sequence
+from math import inf
 from typing import Any, Final
 
 from ..classes import Layout
@@ -26,11 +27,13 @@ from ..codec import (
     TupleCodec,
     VariantCodec,
 )
-from .source import Source
+from .source import Source, all_of
 from .writing import range_check
 
 REPEATED_BYTES_MAX: Final = 64 << 10
 """Matching takes memory for each item of a list, so larger documents with lists are left to the parser."""
+SHORT_BYTES_MAX: Final = 80
+"""Up to this size, a stricter pattern costs less than a separate search for escapes."""
 PARTS_MAX: Final = 200
 DEPTH_MAX: Final = 12
 
@@ -82,11 +85,14 @@ class Reader:
     def matching(self, pattern: str, data: str) -> str:
         """Returns a line that assigns the groups of a pattern."""
         constant = self._source.constant
-        if self._repeats:
-            data = f"({data} if len({data}) <= {REPEATED_BYTES_MAX} else None)"
-        plain = f"{data}.translate({constant(_NO_ESCAPES)}).decode()"
-        text = f"{constant(_unescape)}({data})" if self._has_escapes else plain
-        return f"[{', '.join(self._groups)}] = {constant(re.compile(pattern).fullmatch)}({text}).groups()"
+        bounded = f"({data} if len({data}) <= {REPEATED_BYTES_MAX} else None)" if self._repeats else data
+        plain = f"{bounded}.translate({constant(_NO_ESCAPES)}).decode()"
+        text = f"{constant(_unescape)}({bounded})" if self._has_escapes else plain
+        found = f"{constant(re.compile(pattern).fullmatch)}({text})"
+        if not self._has_escapes:
+            strict = re.compile(pattern.replace('[^"]', r'[^"\\\0-\x1f]')).fullmatch
+            found = f"({found} if len({data}) > {SHORT_BYTES_MAX} else {constant(strict)}({data}.decode()))"
+        return f"[{', '.join(self._groups)}] = {found}.groups()"
 
     def _group(self) -> str:
         self._groups.append(self._source.variable())
@@ -109,7 +115,7 @@ class Reader:
             case StringCodec():
                 return '"([^"]*+)"', text
             case IntegerCodec():
-                digits = "(-?+[1-9][0-9]*+|0)" if codec.min else "([1-9][0-9]*+|0)"
+                digits = "([1-9][0-9]*+|0|-[1-9][0-9]*+)" if codec.min else "([1-9][0-9]*+|0)"
                 checked = f"{constant(codec.read_digits)}({group}, {group})"
                 number = f"(int({group}) if len({group}) < {len(str(codec.max))} else {checked})"
                 return f'"{digits}"' if codec.is_quoted else digits, number
@@ -218,11 +224,23 @@ def dict_of(values: dict[str, str]) -> str:
 def reading_row(source: Source, codec: Codec, tag: bytes, has_escapes: bool = False) -> str:
     """Returns a line that reads `row` into `value`, or raises an exception."""
     if isinstance(codec, IntegerCodec):
-        quote = b'"' * codec.is_quoted
-        head = tag + quote
-        number = f"(value := int(row[{len(head)}:{-len(quote) or ''}]))"
-        is_canonical = f"{head + b'%d' + quote!r} % {number} == row"
-        return f"if not ({is_canonical} and {range_check(codec, 'value')}): raise ValueError"
+        return _reading_integer(source, codec, tag)
     reader = Reader(source, has_escapes)
     pattern, value = reader.value(codec)
     return f"{reader.matching(tag.decode() + pattern, 'row')}; value = {value}"
+
+
+def _reading_integer(source: Source, codec: IntegerCodec, tag: bytes) -> str:
+    quote = b'"' * codec.is_quoted
+    head = tag + quote
+    digits = f"row[{source.constant(slice(len(head), -len(quote) or None))}]" if head else "row"
+    # `int` also takes signs, spaces, underscores and zeros, but then the number is too small for its length.
+    lengths = range(1, len(str(codec.max)))
+    least = (0,) * len(head + quote + b"0") + tuple(10 ** (length - 1) for length in lengths) + (inf, inf)
+    is_short = [f"(value := int({digits})) >= {source.constant(least)}[len(row)]"]
+    if head:
+        is_short.append(f"row.startswith({head!r})" if tag else f"row[0] == {ord(quote)}")
+    if quote:
+        is_short.append(f"row[-1] == {ord(quote)}")
+    is_canonical = f"{head + b'%d' + quote!r} % value == row and {range_check(codec, 'value')}"
+    return f"if not ({all_of(is_short)} or {is_canonical}): raise ValueError"

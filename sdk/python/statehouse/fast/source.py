@@ -1,11 +1,9 @@
 """Assembles generated functions."""
 
+import ast
 import itertools
 import textwrap
-from typing import Any
-
-HOST = "(context.imports() if (host := context.current) is None else host)"
-"""A faster `context.imports()`."""
+from typing import Any, NoReturn
 
 
 class Source:
@@ -24,11 +22,24 @@ class Source:
         self.scope[name] = value
         return name
 
+    def guarded(self, expression: str, condition: str) -> str:
+        """Returns an expression that raises `ValueError` unless a condition holds."""
+        # The last branch needs no jump.
+        return f"({self.constant(_decline)}() if not ({condition}) else {expression})"
+
     def define(self, text: str) -> dict[str, Any]:
         """Compiles definitions of functions, and returns the functions by name."""
         functions: dict[str, Any] = {}
-        exec(compile(textwrap.dedent(text), "<statehouse>", "exec"), self.scope, functions)
+        tree = ast.parse(textwrap.dedent(text))
+        # A line without code of its own, such as `try:`, would get an instruction that does nothing.
+        for node in ast.walk(tree):
+            vars(node).update(lineno=1, end_lineno=1, col_offset=0, end_col_offset=0)
+        exec(compile(tree, "<statehouse>", "exec"), self.scope, functions)
         return functions
+
+
+def _decline() -> NoReturn:
+    raise ValueError
 
 
 def all_of(conditions: list[str]) -> str:

@@ -4,17 +4,20 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from .. import context, cursor, order
+from .. import cursor, order
 from ..codec import Codec, EverydayCodec, IntegerCodec, StringCodec, TupleCodec
 from ..copies import copies
 from ..index import Index
 from ..keys import SIGN, encode_key
 from ..table import Table
+from ..upkeep import Upkeep
+from .host import calling
 from .reading import UnsupportedError, reading_row
-from .source import HOST, Source, all_of
+from .source import Source, all_of
 from .writing import integer_check, writing
 
 _BACKSLASH = ord("\\")
+_TEXT_END = b"\0\1"
 
 
 def specialize(table: Table[Any, Any]) -> None:
@@ -23,9 +26,7 @@ def specialize(table: Table[Any, Any]) -> None:
         _specialize_index(index)
     if type(table) is not Table:
         return
-    source = Source(
-        Table=Table, context=context, copies=copies, cursor=cursor, order=order, last_key=object()
-    )
+    source = Source(Table=Table, copies=copies, cursor=cursor, order=order, last_key=object())
     keying = _keying(source, table)
     methods = source.define(f"""
         def store_key(self, key):
@@ -33,6 +34,8 @@ def specialize(table: Table[Any, Any]) -> None:
             return stored
     """)
     methods |= _setter(source, table, keying) | _getters(source, table, keying) | _key_reader(source, table)
+    if table.upkeep and table.upkeep.indexes:
+        _specialize_upkeep(source, table.upkeep)
     table.__class__ = type("Table", (Table,), {"__module__": Table.__module__, **methods})
 
 
@@ -40,7 +43,8 @@ def _key_parts(source: Source, codec: Codec, name: str, conditions: list[str]) -
     match codec:
         case StringCodec():
             conditions.append(f"type({name}) is str and '\\0' not in {name}")
-            yield f"{name}.encode(), b'\\0\\1'"
+            yield f"{name}.encode()"
+            yield repr(_TEXT_END)
         case IntegerCodec():
             conditions.append(integer_check(codec, name))
             yield f"({name} + {SIGN}).to_bytes(8)" if codec.min else f"{name}.to_bytes(8)"
@@ -54,24 +58,22 @@ def _key_parts(source: Source, codec: Codec, name: str, conditions: list[str]) -
             yield f"{source.constant(encode_key)}({source.constant(codec)}, {name})"
 
 
-def _encoding(source: Source, prefix: bytes, values: Sequence[tuple[Codec, str]], general: str) -> str:
-    """Returns an expression for a prefix and some keys."""
+def _encoding(source: Source, prefix: bytes, values: Sequence[tuple[Codec, str]], *tail: str) -> str:
+    """Returns an expression for a prefix, some keys and more bytes. It raises an exception if it cannot."""
     conditions: list[str] = []
     parts = [part for codec, name in values for part in _key_parts(source, codec, name, conditions)]
-    match values:
-        case [(StringCodec(), name)]:
-            form = prefix.replace(b"%", b"%%") + b"%b\0\1"
-            joined = f"{form!r} % {name}.encode()"
-        case [(IntegerCodec(), _)]:
-            joined = f"{prefix!r} + {parts[0]}"
-        case _:
-            joined = f"b''.join(({prefix!r}, {', '.join(parts)}))"
-    return f"{joined} if {all_of(conditions)} else {general}"
+    match [*parts, *tail]:
+        case [only]:
+            joined = f"{prefix!r} + {only}"
+        case [middle, last]:
+            joined = f"{middle}.join(({prefix!r}, {last}))"
+        case several:
+            joined = f"b''.join(({prefix!r}, {', '.join(several)}))"
+    return source.guarded(joined, all_of(conditions))
 
 
 def _keying(source: Source, table: Table[Any, Any]) -> str:
     """Returns the lines that encode `key` as `stored`. A write usually has the key of the last read."""
-    general = "Table.store_key(self, key)"
     # A key of bytes may be given as a `bytearray`, which can change.
     remembering = "" if "list<u8>" in table.key_codec.wit else "last_key = key; last_stored = stored"
     return f"""
@@ -80,9 +82,9 @@ def _keying(source: Source, table: Table[Any, Any]) -> str:
                 stored = last_stored
             else:
                 try:
-                    stored = {_encoding(source, table.key_prefix, [(table.key_codec, "key")], general)}
+                    stored = {_encoding(source, table.key_prefix, [(table.key_codec, "key")])}
                 except Exception:
-                    stored = {general}
+                    stored = Table.store_key(self, key)
                 {remembering}
     """
 
@@ -95,13 +97,12 @@ def _setter(source: Source, table: Table[Any, Any], keying: str) -> dict[str, An
             try:
                 row = {writing(source, table.value_codec, "value", table.row_tag)}
             except Exception:
-                row = None
-            if row is None:
-                Table.__setitem__(self, key, value)
-            elif {is_plain} and not cursor.pages:
-                {HOST}.set(stored, row)
+                pass
             else:
-                self.store_encoded(key, stored, value, row, True)
+                if {is_plain} and not cursor.pages:
+                    return {calling(source, "set", "stored, row")}
+                return self.store_encoded(key, stored, value, row, True)
+            Table.__setitem__(self, key, value)
     """)
 
 
@@ -129,19 +130,21 @@ def _getters(source: Source, table: Table[Any, Any], keying: str) -> dict[str, A
             return {otherwise}
         """
 
+    fields = "".join(f"value.{attribute}, " for attribute in _indexed(table))
+    remembering = fields and f"; global last_fields, last_row; last_fields = {fields}; last_row = row"
     second = "self._read_escaped(key, stored, row, False, False)"
     return source.define(f"""
         def get(self, key, default=None):
             {keying}
-            if (row := {HOST}.get(stored)) is None:
+            if (row := {calling(source, "get", "stored")}) is None:
                 return self._default(key, stored, default) if {bool(codec.snapshot)} else default
-            {reading(plain, "False", second)}
+            {reading(plain + remembering, "False", second)}
 
         def __getitem__(self, key):
             {keying}
-            if (row := {HOST}.get(stored)) is None:
+            if (row := {calling(source, "get", "stored")}) is None:
                 raise KeyError(key)
-            {reading(plain, "False", second)}
+            {reading(plain + remembering, "False", second)}
 
         def read_value(self, key, stored, row, is_scratch=False, is_final=False):
             {reading(plain, "is_scratch", "self._read_escaped(key, stored, row, is_scratch, is_final)")}
@@ -179,5 +182,38 @@ def _key_reader(source: Source, table: Table[Any, Any]) -> dict[str, Any]:
 def _specialize_index(index: Index[Any, Any]) -> None:
     source = Source(Index=Index, index=index)
     values = [(field.codec, f"value.{field.attribute}") for field in index.fields]
-    encoding = _encoding(source, index.key_prefix, values, "Index.head_of(index, value)")
-    vars(index).update(source.define(f"def head_of(value): return {encoding}"))
+    methods = source.define(f"""
+        def head_of(value):
+            try:
+                return {_encoding(source, index.key_prefix, values)}
+            except Exception:
+                pass
+            return Index.head_of(index, value)
+    """)
+    vars(index).update(methods)
+
+
+def _indexed(table: Table[Any, Any]) -> list[str]:
+    """Returns the attributes that any index has. Their values are immutable."""
+    indexes = table.upkeep.indexes if table.upkeep else ()
+    return sorted({attribute for index in indexes for attribute in index.attributes})
+
+
+def _specialize_upkeep(source: Source, upkeep: Upkeep) -> None:
+    """Takes the former entries of a row from its last read, so that an update decodes it only once."""
+    entries, indexed = [], _indexed(upkeep.table)
+    for index in upkeep.indexes:
+        values = [(field.codec, f"last_fields[{indexed.index(field.attribute)}]") for field in index.fields]
+        entries.append(_encoding(source, index.key_prefix, values, "tail"))
+    source.scope.update(Upkeep=Upkeep, upkeep=upkeep, last_row=object())
+    methods = source.define(f"""
+        def _former_entries(key, stored, row):
+            if row == last_row:
+                tail = stored[{len(upkeep.table.key_prefix)}:]
+                try:
+                    return [{", ".join(entries)}]
+                except Exception:
+                    pass
+            return Upkeep._former_entries(upkeep, key, stored, row)
+    """)
+    vars(upkeep).update(methods)

@@ -3,7 +3,7 @@
 import functools
 from collections.abc import Callable
 from json.encoder import encode_basestring
-from typing import Any, Final
+from typing import Any, Final, TypeGuard
 
 from ..classes import Layout
 from ..codec import (
@@ -35,6 +35,16 @@ def integer_check(codec: IntegerCodec, name: str) -> str:
     return f"type({name}) is int and {range_check(codec, name)}"
 
 
+def is_inline_record(codec: Codec) -> TypeGuard[RecordCodec]:
+    """Whether this is a record with a required field, which settles the places of the commas."""
+    return isinstance(codec, RecordCodec) and not all(isinstance(part, OptionCodec) for part in codec.parts)
+
+
+def event_key(source: Source, case: CaseCodec) -> str:
+    """Returns an expression for the bytes of the variable `key`. It raises an exception if it cannot."""
+    return f'{case.name.encode()!r} if key is None or key == "" else {source.constant(str.encode)}(key)'
+
+
 class Writer:
     """Generates the content of an f-string in single quotes, which is valid under the `conditions`.
 
@@ -44,6 +54,11 @@ class Writer:
     def __init__(self, source: Source) -> None:
         self._source = source
         self.conditions: list[str] = []
+        self.unbuilt: dict[str, dict[str, str]] = {}
+        """Names that stand for an object which does not exist, with the variable of each of its fields."""
+
+    def _field(self, name: str, attribute: str) -> str:
+        return self.unbuilt[name][attribute] if name in self.unbuilt else f"{name}.{attribute}"
 
     def _call(self, function: object, argument: str) -> str:
         return f"{{{self._source.constant(function)}({argument})}}"
@@ -51,11 +66,11 @@ class Writer:
     def value(self, codec: Codec, name: str) -> str:
         """Writes a variable, or an attribute or item of one."""
         constant = self._source.constant
-        if len(self.conditions) > CONDITIONS_MAX:
+        if len(self.conditions) > CONDITIONS_MAX and name not in self.unbuilt:
             return self._call(_writer_of(codec), name)
         match codec:
             case StringCodec():
-                return self._call(encode_basestring, name)
+                return self._call(encode_basestring, name if name.isidentifier() else self._early(name))
             case IntegerCodec():
                 name = self._of_class(int, name)
                 self.conditions.append(range_check(codec, name))
@@ -75,12 +90,18 @@ class Writer:
                 self.conditions.append(f"len({name}) == {len(codec.parts)}")
                 parts = (self.value(part, f"{name}[{at}]") for at, part in enumerate(codec.parts))
                 return f"[{','.join(parts)}]"
-            case RecordCodec() if not all(isinstance(part, OptionCodec) for part in codec.parts):
+            case RecordCodec() if is_inline_record(codec):
                 return self._record(codec, name)
             case VariantCodec():
                 cases = {cls: _case_writer(codec, case) for cls, case in codec.by_class.items()}
                 return f"{{{constant(cases)}[type({name})]({name})}}"
         return self._call(codec.write, name)
+
+    def _early(self, expression: str) -> str:
+        """Reads a field before `_only_fields` makes that slower, and returns a variable that holds it."""
+        name = self._source.variable()
+        self.conditions.append(f"({name} := {expression}) is not None")
+        return name
 
     def _of_class(self, cls: type, expression: str) -> str:
         """Checks the class of a value, and returns a variable that holds it."""
@@ -91,14 +112,14 @@ class Writer:
 
     def _only_fields(self, layout: Layout, name: str) -> None:
         # This comes after the fields, which are slower to read once an object has a `__dict__`.
-        if layout.has_dict:
+        if layout.has_dict and name not in self.unbuilt:
             self.conditions.append(f"len({name}.__dict__) <= {layout.dict_size}")
 
     def _record(self, codec: RecordCodec, name: str) -> str:
         constant, members, comma = self._source.constant, "", ""
-        name = self._of_class(codec.cls, name)
+        name = name if name in self.unbuilt else self._of_class(codec.cls, name)
         for field in codec.fields.fields:
-            part, label = f"{name}.{field.attribute}", f'{comma}"{field.name}":'
+            part, label = self._field(name, field.attribute), f'{comma}"{field.name}":'
             if isinstance(field.codec, OptionCodec):
                 text = f"{constant(label)} + {constant(_writer_of(field.codec.some))}({part})"
                 members += f'{{"" if {part} is None else {text}' + ("}" if comma else ' + ","}')
@@ -112,15 +133,15 @@ class Writer:
         """Writes a variable that is known to have the case's class."""
         text = f'"{case.name}"'
         if case.codec is not NOTHING:
-            value = self.value(case.codec, f"{name}.{case.attribute}" if case.attribute else name)
+            value = self.value(case.codec, self._field(name, case.attribute) if case.attribute else name)
             text = "{{" + text + ":" + value + "}}"
         if case.codec is NOTHING or case.attribute:
             self._only_fields(case.layout, name)
         return text
 
     def encoding(self, text: str) -> str:
-        """Returns an expression for the bytes of a text, or `None` if the conditions do not hold."""
-        return f"(f'{text}'.encode() if {all_of(self.conditions)} else None)"
+        """Returns an expression for the bytes of a text. It raises an exception if a condition fails."""
+        return self._source.guarded(f"f'{text}'.encode()", all_of(self.conditions))
 
     def function(self, text: str, codec: Codec) -> Any:
         """Returns a function that writes `value`."""
@@ -144,11 +165,11 @@ def _case_writer(codec: VariantCodec, case: CaseCodec) -> Any:
 
 
 def writing(source: Source, codec: Codec, name: str, tag: bytes = b"") -> str:
-    """Returns an expression for the bytes of a variable. It gives `None` or an exception if it cannot."""
+    """Returns an expression for the bytes of a variable. It raises an exception if it cannot."""
     if isinstance(codec, IntegerCodec):
         form = tag + (b'"%d"' if codec.is_quoted else b"%d")
-        return f"({form!r} % {name} if {integer_check(codec, name)} else None)"
+        return source.guarded(f"{form!r} % {name}", integer_check(codec, name))
     if codec is NOTHING:
-        return f"(b'null' if {name} is None else None)"
+        return source.guarded("b'null'", f"{name} is None")
     writer = Writer(source)
     return writer.encoding(tag.decode() + writer.value(codec, name))
