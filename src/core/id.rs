@@ -115,7 +115,8 @@ impl ClusterVersion {
     /// From this one on, machines have secret seeds for their random numbers.
     #[doc(hidden)]
     pub const SECRET_SEEDS: ClusterVersion = ClusterVersion(9);
-    /// From this one on, an idempotency key recognizes its command after a compatible upgrade.
+    /// From this one on, an idempotency key recognizes its command after a compatible upgrade, and takes
+    /// less space. A stored machine has room for more keys.
     #[doc(hidden)]
     pub const STABLE_KEYS: ClusterVersion = ClusterVersion(9);
     /// From this one on, a new node gets no vote before its zone is known, and the catalog ignores outdated

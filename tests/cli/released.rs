@@ -75,6 +75,13 @@ fn ask_again(node: &Node, answers: &str, prefix: &str) {
 /// Checks that an answer has everything that is expected. Objects may have more fields.
 fn compare(answer: &Value, expected: &Value, place: &str) {
     match (answer, expected) {
+        // This default has risen since 0.3.0.
+        _ if place.ends_with("idempotency_bytes") && expected["default"] == true => {
+            assert!(
+                answer["default"] == true && answer["value"].as_u64() >= expected["value"].as_u64(),
+                "{place}"
+            );
+        }
         (Value::Object(answer), Value::Object(expected)) => {
             for (name, expected) in expected {
                 let place = format!("{place}: {name}");

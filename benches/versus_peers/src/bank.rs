@@ -127,6 +127,10 @@ impl Bank {
         matches!(self.server, Server::Statehouse(_))
     }
 
+    pub fn has_keys(&self) -> bool {
+        matches!(&self.server, Server::Statehouse(cluster) if cluster.has_keys)
+    }
+
     pub async fn open_accounts(&self) -> Result<()> {
         self.for_all_accounts(Request::Open).await.map(drop)
     }

@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use statehouse::client::{ApplyAnswers, ApplySender, QueryAnswers, QuerySender};
 use statehouse::{Applied, Client, Consistency, Outcome, QueryResponse};
@@ -28,8 +29,12 @@ impl Guest {
         Guest { language: None, component }
     }
 
-    /// Builds the project that `statehouse module new --typed` writes.
+    /// Builds the project that `statehouse module new --typed` writes, or reads its component.
     pub fn typed(program: &Path, language: &str) -> Result<Guest> {
+        if language.ends_with(".wasm") {
+            let component = std::fs::read(language).with_context(|| format!("cannot read {language}"))?;
+            return Ok(Guest { language: Some(language.to_owned()), component });
+        }
         let (program, parent) = (program.canonicalize()?, tempfile::tempdir()?);
         let module = |arguments: &[&str]| {
             let mut command = Command::new(&program);
@@ -49,6 +54,8 @@ pub struct Cluster {
     address: String,
     pub machines: usize,
     is_typed: bool,
+    /// Whether each command has a random idempotency key.
+    pub has_keys: bool,
 }
 
 pub struct Connection {
@@ -86,7 +93,7 @@ impl Cluster {
             Ok(client.transfer_leader(Some(&machine(0)), "n0").await?)
         };
         processes.wait_for(is_ready).await?;
-        Ok((Cluster { address, machines, is_typed: guest.language.is_some() }, processes))
+        Ok((Cluster { address, machines, is_typed: guest.language.is_some(), has_keys: false }, processes))
     }
 
     pub async fn connect(&self) -> Result<Connection> {
@@ -177,6 +184,10 @@ impl Connection {
             Request::Balance(_) => {
                 self.cluster.answered(self.client.query(&machine, input, Consistency::Linearizable).await?)
             }
+            _ if self.cluster.has_keys => {
+                let key = format!("{:036x}", fastrand::u128(..));
+                self.cluster.applied(self.client.apply_idempotent(&machine, input, &key).await?)
+            }
             _ => self.cluster.applied(self.client.apply(&machine, input).await?),
         }
     }
@@ -194,6 +205,8 @@ impl Connection {
             for _ in requests {
                 self.cluster.answered(answers.next().await?.context("the stream has ended")?.1?)?;
             }
+        } else if self.cluster.has_keys {
+            try_join_all(requests.iter().map(|&request| self.call(request))).await?;
         } else {
             let (sender, answers) = match &mut self.commands {
                 Some(stream) => stream,

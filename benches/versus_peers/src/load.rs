@@ -87,6 +87,7 @@ impl Load {
         let ms = |percent: usize| latencies[latencies.len() * percent / 100].as_secs_f64() * 1e3;
         let [servers_us, generator_us] = [0, 1].map(|at| (after[at] - before[at]) / requests);
         Ok(Figures {
+            requests: requests as usize,
             per_second: requests / seconds,
             p50_ms: ms(50),
             p99_ms: ms(99),

@@ -17,15 +17,15 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::{Parser, ValueEnum};
 
-use crate::bank::{Bank, Operation};
+use crate::bank::{Bank, Operation, Server};
 use crate::cluster::{Cluster, Guest};
 use crate::load::{Load, Shape};
 use crate::postgres::Postgres;
-use crate::process::Processes;
+use crate::process::{Processes, resident_mib};
 use crate::valkey::Valkey;
 
 /// Time for transfers before the first row, in which servers allocate files and fill caches.
-const WARM_UP: Duration = Duration::from_secs(1);
+const WARM_UP: Duration = Duration::from_secs(3);
 
 const ONE_CLIENT: Shape = Shape::Calls { clients: 1, tasks: 1 };
 const MANY_CLIENTS: Shape = Shape::Calls { clients: 100, tasks: 1 };
@@ -76,18 +76,23 @@ struct Options {
     /// Only the rows whose names contain this text; may be repeated
     #[arg(long)]
     rows: Vec<String>,
-    /// Also run the typed bank in these languages, such as rust,go,ts,python
+    /// Also run the typed bank in these languages, such as rust,go,ts,python, or its components (`.wasm`)
     #[arg(long, value_delimiter = ',')]
     typed: Vec<String>,
     /// Also spread the accounts over these numbers of machines, such as 10,1000
     #[arg(long, value_delimiter = ',')]
     machines: Vec<usize>,
+    /// Also run the last bank with idempotency keys, after storing this many. Its ratio is to that bank
+    #[arg(long)]
+    keys: Option<usize>,
+    /// Also send the transfers of one Valkey node with `valkey-benchmark`, as a check of this generator
+    #[arg(long)]
+    valkey_benchmark: bool,
     /// How many times each server runs each row
     #[arg(long, default_value = "5")]
     rounds: std::num::NonZeroUsize,
-    /// The length of a run. Many short runs, such as of 0.2, even out a computer whose speed changes. They
-    /// understate the rates of 100 clients, because each run opens new connections
-    #[arg(long, default_value = "2", value_parser = seconds)]
+    /// The length of a run. In shorter ones, flushes and compactions may happen during another server's turn
+    #[arg(long, default_value = "10", value_parser = seconds)]
     seconds: Duration,
 }
 
@@ -118,6 +123,9 @@ fn main() -> Result<()> {
             runtime.block_on(subject.bank.open_accounts())?;
             let load = Load { operation: Operation::Transfer, shape: MANY_CLIENTS, time: WARM_UP };
             load.run(&mut subject.bank)?;
+            if let Some(keys) = options.keys.filter(|_| subject.bank.has_keys()) {
+                store_keys(&mut subject.bank, keys)?;
+            }
         }
         measure(&options, nodes, &mut subjects)?;
         for subject in &subjects {
@@ -146,15 +154,19 @@ async fn start(
         subjects.push(Subject { name: "PostgreSQL".into(), bank });
         servers.push(processes);
     }
-    let spread = options.machines.iter().map(|&machines| (&guests[0], machines));
-    let variants = Vec::from_iter(guests.iter().map(|guest| (guest, 1)).chain(spread));
+    let spread = options.machines.iter().map(|&machines| (&guests[0], machines, false));
+    let mut variants = Vec::from_iter(guests.iter().map(|guest| (guest, 1, false)).chain(spread));
+    let keyed = options.keys.and(variants.last()).map(|&(guest, machines, _)| (guest, machines, true));
+    variants.extend(keyed);
     for program in &options.programs {
         // Each has a cluster of its own, so that many machines do not slow a single one down.
-        for &(guest, machines) in &variants {
-            let (cluster, processes) = Cluster::start(program, nodes, guest, machines).await?;
+        for &(guest, machines, has_keys) in &variants {
+            let (mut cluster, processes) = Cluster::start(program, nodes, guest, machines).await?;
+            cluster.has_keys = has_keys;
             let mut name = program.file_name().unwrap_or_default().display().to_string();
             name.extend(guest.language.as_ref().map(|language| format!(", typed {language}")));
             name.extend((machines > 1).then(|| format!(", {machines} machines")));
+            name.extend(has_keys.then_some(", keys"));
             subjects.push(Subject { name, bank: Bank::new(cluster.into(), processes.ids()) });
             servers.push(processes);
         }
@@ -162,20 +174,41 @@ async fn start(
     Ok(subjects)
 }
 
+/// Sends at least this many transfers with keys, and prints the first node's memory on the way.
+fn store_keys(bank: &mut Bank, keys: usize) -> Result<()> {
+    let load = Load { operation: Operation::Transfer, shape: PIPELINED, time: Duration::from_secs(10) };
+    let mut stored = 0;
+    while stored < keys {
+        stored += load.run(bank)?.requests;
+        println!("{stored} keys: {} MiB", resident_mib(bank.process_ids[0])?);
+    }
+    Ok(())
+}
+
 fn measure(options: &Options, nodes: usize, subjects: &mut [Subject]) -> Result<()> {
     let is_wanted = |name: &str| options.rows.is_empty() || options.rows.iter().any(|row| name.contains(row));
     for (name, operation, ours, theirs) in ROWS.into_iter().filter(|(name, ..)| is_wanted(name)) {
         let mut runs = vec![Vec::new(); subjects.len()];
+        let is_checked = options.valkey_benchmark && nodes == 1 && matches!(operation, Operation::Transfer);
+        let mut checks = Vec::new();
         for _ in 0..options.rounds.get() {
             for (subject, runs) in subjects.iter_mut().zip(&mut runs) {
                 let shape = if subject.bank.is_statehouse() { ours } else { theirs };
                 let load = Load { operation, shape, time: options.seconds };
-                runs.push(load.run(&mut subject.bank)?);
+                let run = load.run(&mut subject.bank)?;
+                runs.push(run);
+                if is_checked && let Server::Valkey(valkey) = &subject.bank.server {
+                    checks.push(valkey.benchmark(shape, run.requests)?);
+                }
             }
         }
         println!("\n{nodes} node(s), {name}");
-        for (subject, own) in subjects.iter().zip(&runs) {
-            println!("  {:<32} {}", subject.name, report::line(own, &runs[0]));
+        for (at, subject) in subjects.iter().enumerate() {
+            let reference = if subject.bank.has_keys() { at - 1 } else { 0 };
+            println!("  {:<32} {}", subject.name, report::line(&runs[at], &runs[reference]));
+        }
+        if !checks.is_empty() {
+            println!("  {:<32} {}", "Valkey, by valkey-benchmark", report::rates(&checks, &runs[0]));
         }
     }
     Ok(())

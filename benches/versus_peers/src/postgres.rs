@@ -64,7 +64,7 @@ impl Postgres {
                 _ => {
                     run(command("pg_basebackup", node).args(["-R", "-c", "fast", "-d", &postgres.address()]))?
                 }
-            }
+            };
             let mut server = command("postgres", node);
             server.args(["-h", "127.0.0.1", "-p", &port.to_string(), "-k", "", "-N", "250"]);
             if nodes > 1 {

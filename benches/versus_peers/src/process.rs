@@ -70,11 +70,11 @@ impl Drop for Processes {
     }
 }
 
-/// Runs a command to its end, and fails with its output if it fails.
-pub fn run(command: &mut Command) -> Result<()> {
+/// Runs a command to its end, and returns its output.
+pub fn run(command: &mut Command) -> Result<String> {
     let output = command.output().with_context(|| format!("cannot start {command:?}"))?;
     ensure!(output.status.success(), "{command:?} failed: {}", String::from_utf8_lossy(&output.stderr));
-    Ok(())
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// A port of 127.0.0.1 that is free now, for servers that cannot choose one themselves.
@@ -99,4 +99,11 @@ pub fn cpu_us(ids: &[u32], with_children: bool) -> Result<f64> {
     }
     // The unit in /proc is a hundredth of a second on every Linux.
     Ok(ticks as f64 * 1e4)
+}
+
+/// The resident memory of a process, in MiB.
+pub fn resident_mib(id: u32) -> Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{id}/status"))?;
+    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next());
+    Ok(kib.context("the process has ended")?.parse::<u64>()? >> 10)
 }

@@ -3,6 +3,7 @@
 /// The result of one run of a load.
 #[derive(Clone, Copy)]
 pub struct Figures {
+    pub requests: usize,
     pub per_second: f64,
     pub p50_ms: f64,
     pub p99_ms: f64,
@@ -11,15 +12,19 @@ pub struct Figures {
     pub generator_us: f64,
 }
 
-/// Summarizes the runs of a server. Each ratio compares two runs of the same round.
+/// Summarizes the rates of runs. Each ratio compares two runs of the same round.
+pub fn rates(rates: &[f64], reference: &[Figures]) -> String {
+    let [rate_min, rate, rate_max] = spread(rates.iter().copied());
+    let [min, ratio, max] = spread(rates.iter().zip(reference).map(|(rate, run)| rate / run.per_second));
+    format!("{rate:>7.0}/s ({rate_min:.0} to {rate_max:.0}), ratio {ratio:.2} ({min:.2} to {max:.2})")
+}
+
+/// Summarizes the runs of a server.
 pub fn line(runs: &[Figures], reference: &[Figures]) -> String {
     let of = |figure: fn(&Figures) -> f64| spread(runs.iter().map(figure));
-    let [rate_min, rate, rate_max] = of(|run| run.per_second);
-    let [min, ratio, max] =
-        spread(runs.iter().zip(reference).map(|(run, reference)| run.per_second / reference.per_second));
     format!(
-        "{rate:>7.0}/s ({rate_min:.0} to {rate_max:.0}), ratio {ratio:.2} ({min:.2} to {max:.2}); p50 {:.2} \
-         ms, p99 {:.1} ms; CPU {:.1} us, generator {:.1} us",
+        "{}; p50 {:.2} ms, p99 {:.1} ms; CPU {:.1} us, generator {:.1} us",
+        rates(&Vec::from_iter(runs.iter().map(|run| run.per_second)), reference),
         of(|run| run.p50_ms)[1],
         of(|run| run.p99_ms)[1],
         of(|run| run.servers_us)[1],

@@ -3,11 +3,12 @@
 
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use redis::aio::MultiplexedConnection;
 
-use crate::bank::{OPENING_BALANCE, Request, account};
-use crate::process::{Processes, free_port};
+use crate::bank::{ACCOUNTS, OPENING_BALANCE, Request, account};
+use crate::load::Shape;
+use crate::process::{Processes, free_port, run};
 
 const FUNCTIONS: &str = r"#!lua name=bank
 redis.register_function('transfer', function(keys, args)
@@ -57,6 +58,24 @@ impl Valkey {
         let mut connection = valkey.connect().await?.connection;
         redis::cmd("FUNCTION").arg("LOAD").arg(FUNCTIONS).exec_async(&mut connection).await?;
         Ok((valkey, processes))
+    }
+
+    /// The rate of transfers that Valkey's own generator reaches, on accounts of its own. It waits for no
+    /// replica.
+    pub fn benchmark(&self, shape: Shape, requests: usize) -> Result<f64> {
+        let (Shape::Calls { clients, tasks: depth } | Shape::Pipelined { clients, depth }) = shape;
+        let address = ["-h", "127.0.0.1", "-p", &self.port.to_string()];
+        let open = format!(
+            "for n = 0, {ACCOUNTS} do redis.call('SET', string.format('%012d', n), {OPENING_BALANCE}) end"
+        );
+        run(Command::new("valkey-cli").args(address).args(["-e", "EVAL", &open, "0"]))?;
+        let load = format!(
+            "--csv -c {clients} -P {depth} -n {requests} -r {ACCOUNTS} \
+             FCALL transfer 2 __rand_int__ __rand_int__ 1"
+        );
+        let table = run(Command::new("valkey-benchmark").args(address).args(load.split(' ')))?;
+        let rate = table.lines().last().and_then(|row| row.split(',').nth(1)?.trim_matches('"').parse().ok());
+        rate.with_context(|| format!("valkey-benchmark printed no rate: {table}"))
     }
 
     async fn check_replicas(&self, count: usize) -> Result<()> {

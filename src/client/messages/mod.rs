@@ -38,6 +38,7 @@ use crate::id::{
 };
 use crate::machine::event::EventKind;
 pub use crate::machine::guest::World;
+use crate::machine::idempotency::STORED_BYTES_DEFAULT;
 /// The outcome of a command.
 pub use crate::machine::outcome::OutcomeAt as Applied;
 use crate::machine::outcome::Refusal;
@@ -191,6 +192,9 @@ impl MachineInfo {
     pub fn settings_in_force(&self) -> Option<Settings> {
         let (settings, mut all) = (self.settings?, Settings::default());
         Setting::all().for_each(|setting| setting.settle(&mut all, setting.in_force(&settings)));
+        if self.world == World::Stored {
+            all.idempotency_bytes = settings.idempotency_bytes.or(Some(STORED_BYTES_DEFAULT));
+        }
         Some(Settings { input_fuel: Some(self.input_fuel), ..all })
     }
 }

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use super::batch::{Act, AppliedState, Batch, Create, Operation, SequenceInfo, Upgrade};
 use super::chain;
 use super::guest::{Ending, Guest, Input, Instance};
+use super::idempotency::rows::OpenEntry;
 use super::input_records::InputRun;
 use super::lease::LeaseCounts;
 use super::outbox::DeferredWork;
@@ -229,6 +230,8 @@ pub(super) struct BatchRun<'a> {
     pub(super) deferred: DeferredWork,
     /// Whether each input gets a fresh instance, once that is known.
     pub(super) isolation: Option<bool>,
+    /// The idempotency keys of the latest commands.
+    pub(super) key_entry: Option<OpenEntry>,
     /// The offset of the next input.
     offset: u32,
     /// `None` while the guest has it.
@@ -266,6 +269,7 @@ impl<'a> BatchRun<'a> {
             tally: Tally::default(),
             deferred: DeferredWork::default(),
             isolation: None,
+            key_entry: None,
             offset: 0,
             call_state: Some(CallState::for_batch(view, &AppliedState { term_began, ..*applied_state })),
             size: None,
@@ -289,21 +293,10 @@ impl<'a> BatchRun<'a> {
             self.prefetch(operations);
             for operation in operations {
                 self.begin_operation(operation);
-                outcomes.push(match (&operation.numbered, &operation.act) {
-                    _ if self.safeguards.is_rolling_back() && !operation.runs_during_rollback() => {
-                        self.here(Outcome::Host(HostCode::RollingBack))
-                    }
-                    (Some(numbered), _) => self.numbered(operation, numbered)?,
-                    (None, Some(Act::Command(command))) if !operation.idempotency_key.is_empty() => {
-                        self.idempotent(operation, command)?
-                    }
-                    (None, _) => {
-                        let outcome = self.operation(operation)?;
-                        self.here(outcome)
-                    }
-                });
+                outcomes.push(self.deduplicated(operation)?);
             }
         }
+        self.close_key_entry();
         self.write_size()?;
         if had_safeguards || self.is_alone && self.safeguards != Safeguards::default() {
             self.write_safeguards(batch.upgrade().is_some())?;
@@ -330,6 +323,23 @@ impl<'a> BatchRun<'a> {
             guest.retire(instance);
         }
         Ok(Applied { outcomes, writes, head: applied_state, notes: self.notes, one_by_one })
+    }
+
+    /// Applies an operation, unless its sequence number or idempotency key shows that it is a repetition.
+    fn deduplicated(&mut self, operation: &Operation) -> Result<OutcomeAt, Abort> {
+        if self.safeguards.is_rolling_back() && !operation.runs_during_rollback() {
+            return Ok(self.here(Outcome::Host(HostCode::RollingBack)));
+        }
+        if let (None, Some(Act::Command(command))) = (&operation.numbered, &operation.act)
+            && !operation.idempotency_key.is_empty()
+        {
+            return self.idempotent(operation, command);
+        }
+        self.close_key_entry();
+        match &operation.numbered {
+            Some(numbered) => self.numbered(operation, numbered),
+            None => self.operation(operation).map(|outcome| self.here(outcome)),
+        }
     }
 
     /// Prefetches the rows that commands will read, so that their cache misses overlap.

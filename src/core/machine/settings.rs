@@ -108,7 +108,8 @@ const BYTES_MAX: u64 = 1 << 50;
 /// The largest value of settings in milliseconds: a hundred years of 365 days.
 const MILLISECONDS_MAX: u64 = 100 * 365 * 24 * 60 * 60 * 1_000;
 
-/// The default settings. History and idempotency keys are kept for a day.
+/// The default settings. History and idempotency keys are kept for a day. From cluster version 9 on, a stored
+/// machine has 16 GiB of `idempotency_bytes` for each user of the cluster.
 pub const DEFAULTS: InForce = InForce {
     leases_max: 1_000_000,
     sessions_max: 100_000,

@@ -13,10 +13,11 @@ use std::sync::{Arc, OnceLock};
 
 use rocksdb::perf::{PerfStatsLevel, set_perf_stats};
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode,
-    Env, ErrorKind, FlushOptions, LogLevel, Options, ReadOptions, WriteBatch, WriteOptions,
+    ColumnFamily, ColumnFamilyDescriptor, DB, DBRecoveryMode, Env, ErrorKind, FlushOptions, ReadOptions,
+    WriteBatch, WriteOptions,
 };
 
+use self::options::{FamilyOptions, leases_options, log_options, state_options};
 use super::directory::DirectoryLock;
 use super::manifest;
 use super::space::DiskSpace;
@@ -26,6 +27,7 @@ use crate::priority::{lengthen_slices_of, threads_give_way};
 pub use crate::storage::db::sst::{IncomingFile, SortedFile};
 
 mod compaction;
+mod options;
 mod sst;
 #[cfg(test)]
 mod tests;
@@ -41,6 +43,8 @@ pub struct FamilyName(pub &'static str);
 impl FamilyName {
     /// The family that every RocksDB database has; the only one of the log database.
     pub const DEFAULT: FamilyName = FamilyName("default");
+    /// The family of `Table::Leases`, which has the idempotency keys.
+    pub const LEASES: FamilyName = FamilyName("leases");
 }
 
 /// How durable a write must be before it counts as done.
@@ -78,7 +82,7 @@ pub struct Db {
     /// Options for reading the latest rows. Created once, because RocksDB allocates memory for each.
     latest: ReadOptions,
     /// The options it was opened with, which files to be ingested need, too.
-    options: Options,
+    options: FamilyOptions,
     /// Number of files begun for ingestion. Names the next one.
     sorted_files: AtomicU64,
     db: DB,
@@ -129,14 +133,15 @@ impl Db {
     /// write that was in progress. The caller must check with [`ReadOnlyDb`] beforehand that no acknowledged
     /// write is lost.
     pub fn open_log(path: &Path, sizes: DbOptions) -> Result<Db, Error> {
-        Db::open("log", path, log_options(sizes), &[])
+        Db::open("log", path, log_options(sizes).into(), &[])
     }
 
     /// Opens the state database with `families`, and creates those that do not exist.
     pub fn open_state(path: &Path, families: &[FamilyName], sizes: DbOptions) -> Result<Db, Error> {
         let mut options = state_options(sizes).map_err(|e| open_error("state", path, &e))?;
         compaction::fit_to_disk(&mut options, path);
-        let db = Db::open("state", path, options, families)?;
+        let leases = Some(leases_options(&options, sizes));
+        let db = Db::open("state", path, FamilyOptions { common: options, leases }, families)?;
         let failed = |e| Fault::new(format!("preparing {} failed: {e}", db.describe()));
         sst::prepare(path).map_err(failed)?;
         // Reads and writes take precedence over compaction. If it cannot keep up, RocksDB delays writes.
@@ -146,14 +151,21 @@ impl Db {
     }
 
     /// Opens a database with the default column family and `families`.
-    fn open(name: &'static str, path: &Path, options: Options, families: &[FamilyName]) -> Result<Db, Error> {
+    fn open(
+        name: &'static str,
+        path: &Path,
+        options: FamilyOptions,
+        families: &[FamilyName],
+    ) -> Result<Db, Error> {
         check_list(name, path)?;
         let mut threads = Env::new().map_err(|e| open_error(name, path, &e))?;
         threads.set_background_threads(BACKGROUND_THREADS);
         threads.set_high_priority_background_threads(BACKGROUND_THREADS);
         let families = std::iter::once(FamilyName::DEFAULT).chain(families.iter().copied());
-        let families = families.map(|family| ColumnFamilyDescriptor::new(family.0, options.clone()));
-        let db = DB::open_cf_descriptors(&options, path, families).map_err(|e| open_error(name, path, &e))?;
+        let families =
+            families.map(|family| ColumnFamilyDescriptor::new(family.0, options.of(family).clone()));
+        let db = DB::open_cf_descriptors(&options.common, path, families)
+            .map_err(|e| open_error(name, path, &e))?;
         Ok(Db {
             name,
             path: path.to_owned(),
@@ -452,88 +464,4 @@ fn open_error(name: &str, path: &Path, error: &rocksdb::Error) -> Error {
             "{problem}. See to the disk (space, permissions, health), then start again"
         ))),
     }
-}
-
-/// Options of both databases.
-fn base_options(sizes: DbOptions) -> Options {
-    let mut options = Options::default();
-    options.create_if_missing(true);
-    options.create_missing_column_families(true);
-    options.set_paranoid_checks(true);
-    options.set_max_open_files(sizes.open_files_max);
-    options.set_max_background_jobs(2);
-    options.set_write_buffer_size(sizes.write_buffer_bytes / 2);
-    options.set_max_write_buffer_number(4);
-    // The log has only one writer, so support for concurrent ones would only cost time. In the state, they
-    // could not use the hint for inserts.
-    options.set_allow_concurrent_memtable_write(false);
-    options.set_enable_write_thread_adaptive_yield(false);
-    options.set_bytes_per_sync(1 << 20);
-    // Without preallocation the list of files never ends in zeros, not even after a power failure during a
-    // change. RocksDB refuses a list that does.
-    options.set_manifest_preallocation_size(0);
-    options.set_compression_type(DBCompressionType::Lz4);
-    options.set_level_compaction_dynamic_level_bytes(true);
-    options.set_stats_dump_period_sec(0);
-    options.set_stats_persist_period_sec(0);
-    // RocksDB's own log: enough to understand a failure, bounded in size.
-    options.set_log_level(LogLevel::Warn);
-    options.set_max_log_file_size(4 << 20);
-    options.set_keep_log_file_num(2);
-    options
-}
-
-/// Blocks of 16 KiB with a Bloom filter of 16 bits per key: in each file that could contain a missing key,
-/// one lookup in a thousand reads from disk.
-fn block_options(cache: &Cache) -> BlockBasedOptions {
-    let mut blocks = BlockBasedOptions::default();
-    blocks.set_block_cache(cache);
-    blocks.set_block_size(16 << 10);
-    blocks.set_bloom_filter(16.0, false);
-    blocks.set_optimize_filters_for_memory(true);
-    // Filters and indexes are in memory as long as their files are open: up to three bytes per key. As
-    // partitions in the block cache they would be bounded. But a missing key is looked up in some five files,
-    // and finding a partition costs as much as searching it; one that is not cached costs a hundred times
-    // that.
-    blocks.set_cache_index_and_filter_blocks(false);
-    blocks.set_format_version(6);
-    blocks
-}
-
-/// Options of the log database: one thread appends and syncs, and there are hardly any reads after startup.
-fn log_options(sizes: DbOptions) -> Options {
-    let mut options = base_options(sizes);
-    options.set_block_based_table_factory(&block_options(&Cache::new_lru_cache(sizes.block_cache_bytes)));
-    // A sync takes half as long if the writes went to blocks of an old file, because there is no new file
-    // size to record.
-    options.set_recycle_log_file_num(4);
-    // Starts writing unsynced data to the disk early.
-    options.set_wal_bytes_per_sync(1 << 20);
-    options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
-    options
-}
-
-/// Options of the state database: no write-ahead log, atomic flushes of all column families, fast point
-/// reads.
-fn state_options(sizes: DbOptions) -> Result<Options, rocksdb::Error> {
-    // The Rust crate has no functions for these two.
-    let named = [
-        // Rows arrive sorted, so an insert begins its search at the previous row with the same prefix.
-        "memtable_insert_with_hint_prefix_extractor=capped:8",
-        // Seconds before a file of the last level is rewritten to drop the versions that only snapshots kept.
-        // Under load, another compaction replaces the file sooner.
-        "bottommost_file_compaction_delay=600",
-    ];
-    let mut options = base_options(sizes).get_options_from_string(named.join(";"))?;
-    // A cache without locks, for many threads. 0: it adapts to the size of its blocks by itself.
-    let cache = Cache::new_hyper_clock_cache(sizes.block_cache_bytes, 0);
-    let mut blocks = block_options(&cache);
-    blocks.set_data_block_index_type(rocksdb::DataBlockIndexType::BinaryAndHash);
-    options.set_block_based_table_factory(&blocks);
-    options.set_atomic_flush(true);
-    options.set_db_write_buffer_size(sizes.write_buffer_bytes);
-    // A filter answers lookups of missing keys without a search through the rows in memory.
-    options.set_memtable_whole_key_filtering(true);
-    options.set_memtable_prefix_bloom_ratio(0.02);
-    Ok(options)
 }

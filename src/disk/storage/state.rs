@@ -47,7 +47,7 @@ mod write_behind;
 /// The column families: one for each table, in the order of `Table::ALL`, and one for the machines' key
 /// prefixes. Part of the stored format.
 const FAMILIES: [FamilyName; 5] =
-    [FamilyName("head"), FamilyName("store"), FamilyName("events"), FamilyName("leases"), generation::FAMILY];
+    [FamilyName("head"), FamilyName("store"), FamilyName("events"), FamilyName::LEASES, generation::FAMILY];
 
 /// Key in `Table::Head` that exists only while all rows of a machine are being replaced.
 const REPLACING_KEY: &[u8] = b"replacing";
@@ -71,7 +71,8 @@ pub struct StateSizes {
     /// Memory for rows that are not in files yet, for all machines together. Up to half as much again holds
     /// the latest writes. Allocated on demand.
     pub write_buffer_bytes: usize,
-    /// Cache for blocks of files. Half as much again caches single rows. Allocated on demand.
+    /// Cache for blocks of files. As much again caches those of sessions, idempotency keys and other rows of
+    /// the host, and half as much caches single rows. Allocated on demand.
     pub block_cache_bytes: usize,
     /// Files kept open, with their filters and indexes in memory. If there are more, reads open files.
     pub open_files_max: i32,
@@ -216,7 +217,7 @@ impl StateDb {
         version.writes += 1;
         let generation = place.now();
         let mut key = Vec::with_capacity(64);
-        for (table, row, value) in rows.iter().filter(|(table, ..)| RowCache::covers(*table)) {
+        for (table, row, value) in rows.iter().filter(|(table, row, _)| RowCache::covers(*table, row)) {
             generation.set_key(&mut key, row);
             self.cache.update(RowAt { table, key: &key, version: *version }, value);
         }
@@ -232,7 +233,7 @@ impl StateDb {
         let mut changes = self.db.changes(&FAMILIES)?;
         changes.delete_range(family(table), generation.start(), &generation.key(end));
         let write = || self.write_unbuffered(changes);
-        if RowCache::covers(table) { self.place(group).change_uncached(write) } else { write() }
+        if RowCache::covers(table, &[]) { self.place(group).change_uncached(write) } else { write() }
     }
 
     /// Flushes everything written before the call, and returns the index up to which each machine is now
@@ -457,7 +458,7 @@ impl Replacement<'_> {
         }
         let (_, file) = match &mut self.file {
             Some(file) => file,
-            none => none.insert((table, self.state.db.sorted_file()?)),
+            none => none.insert((table, self.state.db.sorted_file(family(table))?)),
         };
         self.generation.set_key(&mut self.key, row);
         file.put(&self.key, value)

@@ -4,6 +4,7 @@
 
 mod access;
 mod guards;
+mod idempotency;
 mod indexes;
 mod lag;
 mod outboxes;
@@ -42,6 +43,8 @@ const CERTIFICATE_DAYS_MIN: i64 = 14;
 const LOG_WRITE_MS_MAX: u64 = 50;
 /// A lower limit on open files causes a warning.
 const OPEN_FILES_MIN: u64 = 4_096;
+/// An outbox, or the idempotency keys of a user, cause a warning above this share of their limit.
+const USED_PERCENT_MAX: u64 = 80;
 /// A problem names at most this many machines.
 const NAMES_MAX: usize = 5;
 

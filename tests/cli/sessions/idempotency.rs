@@ -156,3 +156,24 @@ async fn a_stream_takes_keys_and_refuses_wrong_ones() {
     let reused = Client::new([&node.client]).unwrap().apply_idempotent("sum", "2", &cases[0].0).await;
     assert!(matches!(reused, Err(Error::KeyReused(_))), "{reused:?}");
 }
+
+#[test]
+fn doctor_warns_before_keys_are_refused() {
+    let node = node_with_counter();
+    let limit = node.run(["machine", "show", "sum", "--json"]).json()["settings"]["idempotency_bytes"].take();
+    assert_eq!(limit["value"], 16_u64 << 30);
+    node.run(["machine", "set", "sum", "idempotency_bytes=400"]).ok();
+    let root = enable(&node);
+    let ann = add(&node, &root, "ann", &[&["command", "--machine", "sum"]]);
+    let send = |key| run_as(&node, &ann, &["apply", "sum", "1", "--idempotency-key", key]);
+    let findings = || run_as(&node, &root, &["doctor"]).text().to_owned();
+    send("a").ok();
+    assert!(!findings().contains("idempotency"));
+    send("b").ok();
+    assert!(findings().contains(r#""ann" in sum have 322 B of 400 B (the setting `idempotency_bytes`)"#));
+    assert_eq!(send("c").ok(), "3");
+    run_as(&node, &root, &["machine", "set", "sum", "idempotency_bytes=default"]).ok();
+    assert!(!findings().contains("idempotency"));
+    run_as(&node, &root, &["user", "limit", "ann", "--state-bytes", "500"]).ok();
+    assert!(findings().contains("483 B of 500 B (the limit `state-bytes`)"));
+}

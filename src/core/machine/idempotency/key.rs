@@ -6,6 +6,8 @@
 //! `Operation` is released and cannot gain a field. Its `idempotency_key` is therefore either a client's key,
 //! or a text that is longer than any such key: the fingerprint in hexadecimal, spaces, `:` and the key.
 
+use std::borrow::Cow;
+
 use blake3::Hash;
 
 use crate::machine::batch::Operation;
@@ -26,7 +28,10 @@ impl<'a> IdempotencyKey<'a> {
     pub fn of(operation: &'a Operation) -> IdempotencyKey<'a> {
         let field = operation.idempotency_key.as_str();
         match field.split_once(':').filter(|_| field.len() > KEY_BYTES_MAX) {
-            Some((hex, text)) => IdempotencyKey { text, fingerprint: Hash::from_hex(hex.trim_end()).ok() },
+            Some((hex, text)) => IdempotencyKey {
+                text,
+                fingerprint: hex.get(..2 * blake3::OUT_LEN).and_then(|hex| Hash::from_hex(hex).ok()),
+            },
             None => IdempotencyKey { text: field, fingerprint: None },
         }
     }
@@ -34,18 +39,34 @@ impl<'a> IdempotencyKey<'a> {
     /// The value of [`Operation::idempotency_key`].
     pub fn to_field(self) -> String {
         let Some(fingerprint) = self.fingerprint else { return self.text.to_owned() };
-        let width = KEY_BYTES_MAX.saturating_sub(self.text.len());
-        format!("{:width$}:{}", fingerprint.to_hex().as_str(), self.text)
+        let hex = fingerprint.to_hex();
+        let spaces = " ".repeat(KEY_BYTES_MAX.saturating_sub(hex.len() + self.text.len()));
+        [hex.as_str(), &spaces, ":", self.text].concat()
     }
 
-    /// The key with double quotes if it has none, and without them if it has. Both spellings are one key,
-    /// because some clients of HTTP send the header as a structured string (RFC 8941, section 3.3.3).
-    pub fn other_spelling(self) -> String {
-        let quote = |text: &str| format!("\"{}\"", text.replace('\\', r"\\").replace('"', "\\\""));
-        let inner = self.text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
-        let bare = inner.map(|inner| inner.replace("\\\"", "\"").replace(r"\\", "\\"));
-        bare.filter(|bare| quote(bare) == self.text).unwrap_or_else(|| quote(self.text))
+    /// The key without double quotes around it. All such spellings are one key, because some clients of HTTP
+    /// send the header as a structured string (RFC 8941, section 3.3.3).
+    pub fn unquoted(self) -> Cow<'a, str> {
+        let mut text = Cow::Borrowed(self.text);
+        while let Some(inner) = unquote(&text) {
+            text = Cow::Owned(inner);
+        }
+        text
     }
+
+    /// The key with double quotes if it has none, and without them if it has.
+    pub(super) fn other_spelling(self) -> String {
+        unquote(self.text).unwrap_or_else(|| quote(self.text))
+    }
+}
+
+fn quote(text: &str) -> String {
+    format!("\"{}\"", text.replace('\\', r"\\").replace('"', "\\\""))
+}
+
+fn unquote(text: &str) -> Option<String> {
+    let bare = text.strip_prefix('"')?.strip_suffix('"')?.replace("\\\"", "\"").replace(r"\\", "\\");
+    (quote(&bare) == text).then_some(bare)
 }
 
 #[cfg(test)]
@@ -69,6 +90,9 @@ mod tests {
         let other = |text| IdempotencyKey { text, fingerprint: None }.other_spelling();
         for (bare, quoted) in [("q1", r#""q1""#), (r#"a\"b\"#, r#""a\\\"b\\""#), ("\"", r#""\"""#)] {
             assert_eq!([other(bare), other(quoted)], [quoted, bare]);
+            for text in [bare, quoted, &quote(quoted)] {
+                assert_eq!(IdempotencyKey { text, fingerprint: None }.unquoted(), bare);
+            }
         }
     }
 }

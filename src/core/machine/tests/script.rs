@@ -36,7 +36,7 @@ use crate::machine::call::CallState;
 use crate::machine::event::{self, Event, EventKind};
 use crate::machine::failed_inputs::{self, FailedInputs};
 use crate::machine::guest::{Ending, Guest, QueryView};
-use crate::machine::idempotency::{KeyQueue, KeyRecord, QueueEntry};
+use crate::machine::idempotency::rows::{KeyQueue, KeyRecord, QueueEntry};
 use crate::machine::lease::{Lease, LeaseCounts};
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt, OutcomeRow};
 use crate::machine::principal::{self, CallerKind};
@@ -601,10 +601,10 @@ fn idempotency_text(key: &[u8], value: Option<&[u8]>) -> String {
         b'q' => {
             let position = u64::from_be_bytes(key[1..].try_into().expect("8 bytes"));
             let entry: QueueEntry = decode(row);
-            (format!("queued {position}"), value.map(|_| id(&entry.id)).unwrap_or_default())
+            (format!("queued {position}"), Vec::from_iter(entry.ids().map(id)).join(" "))
         }
         b'c' => {
-            let KeyQueue { front, end, oldest_ms } = decode(row);
+            let KeyQueue { front, end, oldest_ms, .. } = decode(row);
             ("queue".to_owned(), format!("{front}..{end} since {oldest_ms}"))
         }
         _ => (format!("key bytes of {:?}", text_of(&key[1..])), decode::<u64>(row).to_string()),

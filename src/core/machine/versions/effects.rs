@@ -11,7 +11,7 @@ use prost::Message;
 use super::undo::KeptView;
 use super::{History, KeptState, damaged, decode};
 use crate::error::Fault;
-use crate::machine::idempotency::RECORD_ROWS;
+use crate::machine::idempotency::rows::RECORD_ROWS;
 use crate::machine::outbox::{self, ENTRY_ROWS, Entry, Kind};
 use crate::machine::overlay::Overlay;
 use crate::machine::view::{Span, Table, View};

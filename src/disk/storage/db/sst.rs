@@ -42,11 +42,11 @@ pub(super) fn prepare(database: &Path) -> std::io::Result<()> {
 
 impl Db {
     /// Creates a file for rows of one column family.
-    pub fn sorted_file(&self) -> Result<SortedFile<'_>, Fault> {
+    pub fn sorted_file(&self, family: FamilyName) -> Result<SortedFile<'_>, Fault> {
         self.check()?;
         let number = self.sorted_files.fetch_add(1, Ordering::Relaxed);
         let path = IncomingFile(self.path.join(PLACE).join(format!("{number}.sst")));
-        let writer = SstFileWriter::create(&self.options);
+        let writer = SstFileWriter::create(self.options.of(family));
         writer.open(&path.0).map_err(|e| self.stop("writing a file for", &e))?;
         let file = File::open(&path.0).map_err(|e| self.stop("writing a file for", &e))?;
         Ok(SortedFile { db: self, path, writer, file, writeback: Writeback::default() })

@@ -28,7 +28,10 @@ fn number(db: &Db, property: &str) -> u64 {
 #[test]
 fn the_log_is_compacted_during_a_long_compaction_of_the_state() {
     let place = tempfile::tempdir().unwrap();
-    let open_state = |options| Db::open("state", &place.path().join("state"), options, &[]).unwrap();
+    let open_state = |options| {
+        Db::open("state", &place.path().join("state"), FamilyOptions { common: options, leases: None }, &[])
+            .unwrap()
+    };
     let state = open_state(state_options(SIZES).unwrap());
     // Two files with the same keys have to be merged.
     add_file(&state, 2_000);

@@ -10,6 +10,7 @@ use std::hash::BuildHasher;
 use foldhash::quality::FixedState;
 use parking_lot::Mutex;
 
+use crate::machine::idempotency::rows::is_read_once;
 use crate::machine::view::Table;
 
 /// Parts of the cache, each with its own lock.
@@ -70,9 +71,9 @@ impl RowCache {
         RowCache { hasher, shard_bytes_max: bytes_max / SHARDS, shards }
     }
 
-    /// Whether rows of `table` are cached. The others are mostly scanned, or read once.
-    pub fn covers(table: Table) -> bool {
-        matches!(table, Table::Store | Table::Leases)
+    /// Whether a row may be cached. The others are mostly scanned, or read once.
+    pub fn covers(table: Table, row: &[u8]) -> bool {
+        table == Table::Store || table == Table::Leases && !is_read_once(row)
     }
 
     /// The value of a row, or its absence, if the cache knows it.

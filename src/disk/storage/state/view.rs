@@ -108,7 +108,11 @@ impl View for MachineView {
                 &long
             }
         };
-        if RowCache::covers(table) { self.get_cached(table, key) } else { self.get_uncached(table, key) }
+        if RowCache::covers(table, &key[PREFIX_BYTES..]) {
+            self.get_cached(table, key)
+        } else {
+            self.get_uncached(table, key)
+        }
     }
 
     fn scan(&self, table: Table, span: Span, direction: Direction, visit: &mut Visitor) -> Result<(), Fault> {

@@ -2,7 +2,7 @@
 //!
 //! A node examines only the machines that it leads, so each problem is reported once.
 
-use super::{Health, listed};
+use super::{Health, USED_PERCENT_MAX, listed};
 use crate::machine::outbox::{Entry, Lane, due, find, is_limit, summary};
 use crate::machine::view::View;
 use crate::messages::{HealthCheck, OutboxObstacle, OutboxStatus, UnattendedCrashes};
@@ -10,8 +10,6 @@ use crate::node::replica::machine::Machine;
 
 /// An older crash is not reported.
 const CRASH_AGE_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
-/// An outbox that has used more of its limit causes a warning.
-const USED_PERCENT_MAX: u64 = 80;
 /// This many of the next timers and replies are searched for one that a limit blocks.
 const SEARCHED_TIMERS_MAX: usize = 1_000;
 

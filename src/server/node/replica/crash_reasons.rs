@@ -42,7 +42,7 @@ impl CommandId {
             index,
             user: operation.account().to_owned(),
             numbered: operation.numbered.map(|numbered| (numbered.session, numbered.number)),
-            key: key.other_spelling().min(key.text.to_owned()),
+            key: key.unquoted().into_owned(),
         })
     }
 }

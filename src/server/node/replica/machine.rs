@@ -15,11 +15,12 @@ use crate::catalog::MachineRecord;
 use crate::construct;
 use crate::entry::Membership;
 use crate::error::{Error, Fault};
-use crate::id::{Digest, Index, LogTime, NodeId, StateHash};
+use crate::id::{ClusterVersion, Digest, Index, LogTime, NodeId, StateHash};
 use crate::limit::{Limit, Permit, Rate};
-use crate::machine::batch::AppliedState;
+use crate::machine::batch::{AppliedState, Operation};
 use crate::machine::crashes::Crashes;
 use crate::machine::guest::Ending;
+use crate::machine::idempotency;
 use crate::machine::outbox::{self, Kind as EntryKind, Lane};
 use crate::machine::resident::{Halt, Reader, Sink};
 use crate::machine::settings::Settings;
@@ -99,13 +100,14 @@ pub struct OpenMachine {
 }
 
 impl OpenMachine {
-    /// Whether it has no outbox, crash, kept state, alarm or failed index. Such a machine is read again only
-    /// after it has changed, so that reports are quick among many idle ones.
+    /// Whether it has no outbox, crash, kept state, alarm, failed index or idempotency key. Such a machine is
+    /// read again only after it has changed, so that reports are quick among many idle ones.
     pub(in crate::node) fn has_nothing_to_report(&self) -> bool {
         let state = self.replica.read_state();
         let (view, index) = (&*state.view, state.applied.index.0);
         let has_nothing = self.nothing_to_report_at.load(Ordering::Relaxed) == index
             || matches!((outbox::summary(view), Crashes::read(view)), (Ok(None), Ok(None)))
+                && matches!(idempotency::next_expiry_ms(view, &state.applied.settings), Ok(None))
                 && Safeguards::read(view)
                     .is_ok_and(|found| found.alarm.is_none() && found.kept_at(0).is_none())
                 && view.get(Table::Store, PROGRESS_KEY).is_ok_and(|row| {
@@ -264,6 +266,12 @@ impl Machine {
     /// The fuel for one input, as far as this node knows.
     pub fn input_fuel(&self) -> u64 {
         self.fuel_with(self.settings())
+    }
+
+    /// The limit on the idempotency keys of an operation's user, in a cluster of this version.
+    pub fn key_bytes_max(&self, version: ClusterVersion, operation: &Operation) -> u64 {
+        let has_large_default = self.world == World::Stored && version >= ClusterVersion::STABLE_KEYS;
+        idempotency::bytes_max(&self.settings().unwrap_or_default(), has_large_default, operation)
     }
 
     fn fuel_with(&self, settings: Option<Settings>) -> u64 {

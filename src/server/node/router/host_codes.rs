@@ -8,7 +8,6 @@ use crate::access::StrangerLimit;
 use crate::error::Error;
 use crate::id::GroupId;
 use crate::machine::batch::{Operation, SequenceInfo};
-use crate::machine::idempotency;
 use crate::machine::idempotency::key::IdempotencyKey;
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::principal::Principal;
@@ -39,8 +38,9 @@ impl Router {
             .quota
             .as_deref()
             .map(|quota| (table_editor::shown(&operation.user).into_owned(), *quota));
+        let version = self.catalog.load().version();
         let error = session_error(*code, name, operation.numbered.as_ref(), &limits)
-            .or_else(|| key_error(*code, name, operation, &limits))
+            .or_else(|| key_error(*code, name, operation, machine.key_bytes_max(version, operation)))
             .or_else(|| over_share(*code, name, operation, &limits));
         match error.or_else(|| over_quota(*code, name, charged)) {
             Some(error) => Err(error),
@@ -97,7 +97,7 @@ fn session_error(
 }
 
 /// Returns the error for a code about the key of `operation`, `None` for other codes.
-fn key_error(code: HostCode, machine: &str, operation: &Operation, limits: &InForce) -> Option<Error> {
+fn key_error(code: HostCode, machine: &str, operation: &Operation, limit: u64) -> Option<Error> {
     let Operation { user, quota, .. } = operation;
     let (user, key) = (table_editor::shown(user), IdempotencyKey::of(operation).text);
     match code {
@@ -108,7 +108,6 @@ fn key_error(code: HostCode, machine: &str, operation: &Operation, limits: &InFo
         ))),
         HostCode::TooManyKeys => {
             let owner = if user.is_empty() { String::new() } else { format!(" of the user {user:?}") };
-            let limit = idempotency::bytes_max(limits, operation);
             let principal = Principal::of(&operation.user);
             let raise = match quota.as_deref().is_some_and(|quota| quota.state_bytes_max == Some(limit)) {
                 true if principal.is_stranger() => {
