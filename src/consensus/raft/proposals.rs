@@ -125,7 +125,10 @@ impl Proposals {
         }
         let is_alone = operation.is_alone();
         if is_alone || !self.gathered.back().is_some_and(|last| last.has_room_for(bytes, config)) {
-            self.gathered.push_back(PendingBatch { is_alone, ..PendingBatch::default() });
+            // Operations are large, and the batch is probably as long as the last one.
+            let operations =
+                Vec::with_capacity(if self.gathered.is_empty() { self.last_operations } else { 0 });
+            self.gathered.push_back(PendingBatch { operations, is_alone, ..PendingBatch::default() });
         }
         if let Some(last) = self.gathered.back_mut() {
             last.ids.push(id);

@@ -145,7 +145,10 @@ struct Usage {
 }
 
 /// The state of one call into a guest: everything that the call may read and change.
-pub struct CallState {
+pub struct CallState(Box<CallData>);
+
+/// Boxed, because it moves a dozen times on its way into an instance and back.
+struct CallData {
     overlay: Overlay,
     events: EventRows,
     purpose: Purpose,
@@ -193,7 +196,7 @@ impl CallState {
     /// The call state for one query of `view`, of a machine at `applied_state`.
     pub fn for_query(view: Arc<dyn View>, at: QueryView, applied_state: &AppliedState) -> CallState {
         let mut call_state = CallState::new(view, Purpose::Query, applied_state);
-        call_state.context = Context { index: at.index, offset: 0, time: at.time, revision: at.revision };
+        call_state.0.context = Context { index: at.index, offset: 0, time: at.time, revision: at.revision };
         call_state
     }
 
@@ -205,32 +208,34 @@ impl CallState {
 
     /// The same for a query whose answer other users may see, and which needs random bytes of its own.
     #[doc(hidden)]
-    pub fn with_random_label(self, random_label: String) -> CallState {
-        CallState { random_label, ..self }
+    pub fn with_random_label(mut self, random_label: String) -> CallState {
+        self.0.random_label = random_label;
+        self
     }
 
     /// Sets the user of the next input; empty if there is none.
     pub(super) fn set_user(&mut self, user: &str) {
-        self.user.clear();
-        self.user.push_str(user);
+        self.0.user.clear();
+        self.0.user.push_str(user);
     }
 
     /// The call state in which a resident guest writes its state to `sink`.
     pub fn for_save(view: Arc<dyn View>, sink: Box<dyn std::io::Write + Send>) -> CallState {
-        CallState { save_to: Some(sink), ..CallState::new(view, Purpose::Save, &AppliedState::default()) }
+        let mut call_state = CallState::new(view, Purpose::Save, &AppliedState::default());
+        call_state.0.save_to = Some(sink);
+        call_state
     }
 
     /// The call state in which a resident guest reads its state from `source`.
     pub fn for_restore(view: Arc<dyn View>, source: Box<dyn Read + Send>) -> CallState {
-        CallState {
-            restore_from: Some(source),
-            ..CallState::new(view, Purpose::Restore, &AppliedState::default())
-        }
+        let mut call_state = CallState::new(view, Purpose::Restore, &AppliedState::default());
+        call_state.0.restore_from = Some(source);
+        call_state
     }
 
     fn new(view: Arc<dyn View>, purpose: Purpose, applied_state: &AppliedState) -> CallState {
         let in_force = applied_state.settings.in_force();
-        CallState {
+        CallState(Box::new(CallData {
             overlay: Overlay::over(view),
             events: EventRows::after(applied_state.event_bytes),
             purpose,
@@ -254,83 +259,83 @@ impl CallState {
             recorded_key: None,
             save_to: None,
             restore_from: None,
-        }
+        }))
     }
 
     /// Sets the cluster version of the batch, and the world of the machine.
     pub(super) fn set_rules(&mut self, version: ClusterVersion, is_resident: bool) {
-        (self.version, self.is_resident) = (version, is_resident);
+        (self.0.version, self.0.is_resident) = (version, is_resident);
     }
 
     pub(super) fn version(&self) -> ClusterVersion {
-        self.version
+        self.0.version
     }
 
     /// The bytes of the rows, events and entries that the current call has written.
     pub(super) fn write_bytes(&self) -> usize {
-        self.usage.write_bytes
+        self.0.usage.write_bytes
     }
 
     /// A hint that the batch has about this many inputs.
     pub(super) fn expect_inputs(&mut self, inputs: usize) {
-        self.events.expect_inputs(inputs);
+        self.0.events.expect_inputs(inputs);
     }
 
     /// Begins an input: sets the savepoint for a rollback, and resets the use of limits.
     pub fn begin(&mut self, context: Context) {
-        self.overlay.savepoint();
-        self.events.savepoint();
-        self.leases_saved = self.leases;
-        self.context = context;
-        self.usage = Usage::default();
-        self.log_lines.clear();
+        self.0.overlay.savepoint();
+        self.0.events.savepoint();
+        self.0.leases_saved = self.0.leases;
+        self.0.context = context;
+        self.0.usage = Usage::default();
+        self.0.log_lines.clear();
     }
 
     /// Undoes everything since [`begin`](Frame::begin). Log lines stay.
     pub fn rollback(&mut self) {
-        self.overlay.rollback();
-        self.events.rollback();
-        self.leases = self.leases_saved;
-        self.usage = Usage::default();
+        self.0.overlay.rollback();
+        self.0.events.rollback();
+        self.0.leases = self.0.leases_saved;
+        self.0.usage = Usage::default();
     }
 
     /// The number of events that the current call has emitted.
     pub fn events(&self) -> u32 {
-        self.usage.events
+        self.0.usage.events
     }
 
     /// Whether the current call has emitted a `put`.
     pub(super) fn has_put(&self) -> bool {
-        self.usage.puts > 0
+        self.0.usage.puts > 0
     }
 
     /// Whether the current call has changed rows, events, leases or the outbox.
     pub(super) fn has_changes(&self) -> bool {
-        self.usage.write_bytes > 0 || self.usage.lease_changes > 0 || self.usage.outbox_changes > 0
+        self.0.usage.write_bytes > 0 || self.0.usage.lease_changes > 0 || self.0.usage.outbox_changes > 0
     }
 
     /// The first revision of the machine's history. Every rollback of the state raises it.
     #[doc(hidden)]
     pub fn history_first(&self) -> Revision {
-        self.history_first
+        self.0.history_first
     }
 
     /// Whether every call of the machine needs a fresh instance.
     #[doc(hidden)]
     pub fn is_isolated(&self) -> Result<bool, Fault> {
-        Ok(self.overlay.get(Table::Leases, ISOLATION_ROW)?.is_some())
+        Ok(self.0.overlay.get(Table::Leases, ISOLATION_ROW)?.is_some())
     }
 
     /// The key of the current call's random bytes; `None` if the machine has no secret seed.
     #[doc(hidden)]
     pub fn random_key(&self) -> Result<Option<RandomKey>, Fault> {
-        let (Context { index, time, .. }, seed) = (self.context, || SecretSeed::of_call(&self.overlay));
-        Ok(match self.purpose {
-            Purpose::Apply if self.recorded_key.is_some() => self.recorded_key,
+        let (Context { index, time, .. }, seed) = (self.0.context, || SecretSeed::of_call(&self.0.overlay));
+        Ok(match self.0.purpose {
+            Purpose::Apply if self.0.recorded_key.is_some() => self.0.recorded_key,
             Purpose::Apply => seed()?.map(|seed| seed.batch_key(index, time)),
             Purpose::Query => {
-                let separator = if self.random_label.is_empty() { "" } else { "\0" };
-                let reader = [self.principal().account(), self.random_label.as_str()].join(separator);
+                let separator = if self.0.random_label.is_empty() { "" } else { "\0" };
+                let reader = [self.principal().account(), self.0.random_label.as_str()].join(separator);
                 seed()?.map(|seed| seed.query_key(index, &reader))
             }
             Purpose::Save | Purpose::Restore => None,
@@ -340,56 +345,56 @@ impl CallState {
     /// Lets a replayed batch draw the random bytes that it drew in production.
     #[doc(hidden)]
     pub fn set_recorded_key(&mut self, key: Option<RandomKey>) {
-        self.recorded_key = key;
+        self.0.recorded_key = key;
     }
 
     /// The rows that the current call has written, without its events. Used to compare runs.
     pub fn written(&self) -> Vec<Write> {
-        self.overlay.since_savepoint()
+        self.0.overlay.since_savepoint()
     }
 
     /// Takes the log lines of the current call.
     pub fn take_log_lines(&mut self) -> Vec<LogLine> {
-        std::mem::take(&mut self.log_lines)
+        std::mem::take(&mut self.0.log_lines)
     }
 
     /// The writes so far and the lease counters, for the host's own operations.
     pub(super) fn host_rows(&mut self) -> (&mut Overlay, &mut LeaseCounts) {
-        (&mut self.overlay, &mut self.leases)
+        (&mut self.0.overlay, &mut self.0.leases)
     }
 
     /// Extends clients' leases from this time on, as at the start of a leader's term.
     pub(super) fn begin_term(&mut self, time_ms: u64) {
-        self.term_began_ms = time_ms;
+        self.0.term_began_ms = time_ms;
     }
 
     /// Takes over the limits of changed settings, from the next input on.
     pub(super) fn set_limits(&mut self, settings: &Settings) {
         let in_force = settings.in_force();
-        self.leases_max = in_force.leases_max;
-        self.write_bytes_max = in_force.input_write_bytes as usize;
-        self.outbox_bytes_max = in_force.outbox_bytes;
-        self.input_fuel = settings.input_fuel;
+        self.0.leases_max = in_force.leases_max;
+        self.0.write_bytes_max = in_force.input_write_bytes as usize;
+        self.0.outbox_bytes_max = in_force.outbox_bytes;
+        self.0.input_fuel = settings.input_fuel;
     }
 
     /// The fuel for an input, if the machine's settings replace the fuel that it was created with.
     #[doc(hidden)]
     pub fn input_fuel(&self) -> Option<u64> {
-        self.input_fuel
+        self.0.input_fuel
     }
 
     /// The writes of the batch, the lease counters, and the total bytes of all events ever emitted.
     pub(super) fn finish(mut self) -> (Overlay, LeaseCounts, u64) {
-        let bytes = self.events.bytes();
-        for (key, row) in self.events.into_rows() {
-            self.overlay.put(Table::Events, key, Some(row));
+        let bytes = self.0.events.bytes();
+        for (key, row) in self.0.events.into_rows() {
+            self.0.overlay.put(Table::Events, key, Some(row));
         }
-        (self.overlay, self.leases, bytes)
+        (self.0.overlay, self.0.leases, bytes)
     }
 
     /// Flushes the sink after a save.
     pub fn finish_save(&mut self) -> Result<(), Fault> {
-        match &mut self.save_to {
+        match &mut self.0.save_to {
             Some(sink) => sink.flush().map_err(|e| Fault::new(format!("cannot write a snapshot: {e}"))),
             None => Ok(()),
         }
@@ -400,66 +405,67 @@ impl CallState {
 impl CallState {
     /// Finds out whether any leases or rows have an owner. Precedes the operations of a batch.
     pub(super) fn read_owners(&mut self) -> Result<(), Fault> {
-        self.owners = Owners::read(&self.overlay)?;
+        self.0.owners = Owners::read(&self.0.overlay)?;
         Ok(())
     }
 
     /// Sets the quota of the next operation.
     pub(super) fn set_quota(&mut self, quota: Quota) {
-        self.owners.set_quota(quota);
+        self.0.owners.set_quota(quota);
     }
 
     /// Charges the next input, which is a timer, a reply or an upgrade, to `owner`.
     pub(super) fn set_owner(&mut self, owner: Option<&Owner>) {
-        if self.version >= ClusterVersion::DEFERRED_LIMITS {
-            self.owners.set_owner(owner);
+        if self.0.version >= ClusterVersion::DEFERRED_LIMITS {
+            self.0.owners.set_owner(owner);
         }
     }
 
     /// The owner of the entries that the current call adds to the outbox.
     pub(super) fn owner(&self) -> Option<Box<Owner>> {
-        self.owners
-            .owner(&self.user)
-            .filter(|_| self.version >= ClusterVersion::DEFERRED_LIMITS)
+        self.0
+            .owners
+            .owner(&self.0.user)
+            .filter(|_| self.0.version >= ClusterVersion::DEFERRED_LIMITS)
             .map(Box::new)
     }
 
     /// Whether the current call may set a timer. Over the user's quota, a stored machine may too, and the
     /// host undoes its input afterwards. So a guest that expects no failure does not crash.
     pub(super) fn admit_timer(&mut self) -> Result<bool, Fault> {
-        if self.version < ClusterVersion::DEFERRED_LIMITS
-            || self.owners.may_grant(&self.overlay, &self.user)?
+        if self.0.version < ClusterVersion::DEFERRED_LIMITS
+            || self.0.owners.may_grant(&self.0.overlay, &self.0.user)?
         {
             return Ok(true);
         }
-        self.usage.over_lease_quota |= self.is_resident;
-        self.usage.over_timer_quota = !self.is_resident;
-        Ok(!self.is_resident)
+        self.0.usage.over_lease_quota |= self.0.is_resident;
+        self.0.usage.over_timer_quota = !self.0.is_resident;
+        Ok(!self.0.is_resident)
     }
 
     /// Whether the host must undo the current call, because it has set too many timers.
     pub(super) fn is_over_timer_quota(&self) -> bool {
-        self.usage.over_timer_quota
+        self.0.usage.over_timer_quota
     }
 
     /// Like [`admit_timer`](Self::admit_timer), for a stranger's share of the outbox.
     pub(super) fn admit_outbox_bytes(&mut self, bytes: u64) -> Result<bool, Fault> {
-        if self.is_within_share(self.outbox_bytes_max, |owned| owned.outbox_bytes + bytes)? {
+        if self.is_within_share(self.0.outbox_bytes_max, |owned| owned.outbox_bytes + bytes)? {
             return Ok(true);
         }
-        self.usage.over_outbox_share = !self.is_resident;
-        Ok(!self.is_resident)
+        self.0.usage.over_outbox_share = !self.0.is_resident;
+        Ok(!self.0.is_resident)
     }
 
     /// Whether the host must undo the current call, because it has added too much to the outbox.
     pub(super) fn is_over_outbox_share(&self) -> bool {
-        self.usage.over_outbox_share
+        self.0.usage.over_outbox_share
     }
 
     /// Whether the user may have another lease.
     pub(super) fn may_grant(&self) -> Result<bool, Fault> {
-        Ok(self.owners.may_grant(&self.overlay, &self.user)?
-            && self.is_within_share(self.leases_max, |owned| owned.granted + 1)?)
+        Ok(self.0.owners.may_grant(&self.0.overlay, &self.0.user)?
+            && self.is_within_share(self.0.leases_max, |owned| owned.granted + 1)?)
     }
 
     /// Whether that lease may be a session.
@@ -468,23 +474,23 @@ impl CallState {
     }
 
     fn is_within_share(&self, limit: u64, wanted: impl Fn(Owned) -> u64) -> Result<bool, Fault> {
-        self.owners.is_within_share(&self.overlay, &self.user, limit, wanted)
+        self.0.owners.is_within_share(&self.0.overlay, &self.0.user, limit, wanted)
     }
 
     /// Whether a grant of the current call failed because of the user's quota.
     pub(super) fn is_over_lease_quota(&self) -> bool {
-        self.usage.over_lease_quota
+        self.0.usage.over_lease_quota
     }
 
     /// Counts a new lease for the user.
     pub(super) fn charge_lease(&mut self, id: u64, is_session: bool) -> Result<(), Fault> {
-        self.owners.charge_lease(&mut self.overlay, &self.user, id, is_session)
+        self.0.owners.charge_lease(&mut self.0.overlay, &self.0.user, id, is_session)
     }
 
     /// Removes a lease, also from its owner's count. Returns the keys that were attached.
     pub(super) fn remove_lease(&mut self, id: u64, lease: &Lease) -> Result<Vec<Vec<u8>>, Fault> {
-        self.owners.release_lease(&mut self.overlay, id, lease.is_session)?;
-        lease::remove(&mut self.overlay, &mut self.leases, id, lease)
+        self.0.owners.release_lease(&mut self.0.overlay, id, lease.is_session)?;
+        lease::remove(&mut self.0.overlay, &mut self.0.leases, id, lease)
     }
 
     /// Counts the writes of the current call for their owners, and returns whether the user's quota allows
@@ -494,7 +500,7 @@ impl CallState {
         let has_put = self.has_put();
         let is_deletion = self.events() > 0 && !has_put;
         let allowed = |limit| if is_deletion { u64::MAX } else { state_size::allowed(limit, has_put) };
-        self.owners.charge_rows(&mut self.overlay, &self.user, allowed)
+        self.0.owners.charge_rows(&mut self.0.overlay, &self.0.user, allowed)
     }
 }
 
@@ -504,7 +510,7 @@ impl CallState {
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, CallError> {
         self.check_may_read("store.get")?;
         check_key(key)?;
-        Ok(self.overlay.get(Table::Store, key)?)
+        Ok(self.0.overlay.get(Table::Store, key)?)
     }
 
     /// The values of `keys`, in the same order.
@@ -528,7 +534,7 @@ impl CallState {
         check_key(&key)?;
         check_value(&value)?;
         self.charge_write(key.len() + value.len())?;
-        self.overlay.put(Table::Store, key, Some(value.into()));
+        self.0.overlay.put(Table::Store, key, Some(value.into()));
         Ok(())
     }
 
@@ -537,7 +543,7 @@ impl CallState {
         self.check_may_write("store.delete")?;
         check_key(&key)?;
         self.charge_write(key.len())?;
-        self.overlay.put(Table::Store, key, None);
+        self.0.overlay.put(Table::Store, key, None);
         Ok(())
     }
 
@@ -546,10 +552,10 @@ impl CallState {
     pub fn delete_span(&mut self, start: &[u8], end: Option<&[u8]>) -> Result<u64, CallError> {
         self.check_may_write("store.delete-span")?;
         check_bounds(start, end)?;
-        let room = self.write_bytes_max.saturating_sub(self.usage.write_bytes);
+        let room = self.0.write_bytes_max.saturating_sub(self.0.usage.write_bytes);
         let mut keys = Vec::new();
         let mut bytes = 0;
-        self.overlay.scan(Table::Store, Span { start, end }, Direction::Forward, &mut |key, _| {
+        self.0.overlay.scan(Table::Store, Span { start, end }, Direction::Forward, &mut |key, _| {
             bytes += key.len();
             keys.push(key.to_vec());
             if bytes > room { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -557,7 +563,7 @@ impl CallState {
         self.charge_write(bytes)?;
         let count = keys.len() as u64;
         for key in keys {
-            self.overlay.put(Table::Store, key, None);
+            self.0.overlay.put(Table::Store, key, None);
         }
         Ok(count)
     }
@@ -576,7 +582,7 @@ impl CallState {
         let pairs_max = if limit == 0 { usize::MAX } else { limit as usize };
         let mut pairs = Vec::new();
         let mut bytes = 0;
-        self.overlay.scan(Table::Store, Span { start, end }, direction, &mut |key, value| {
+        self.0.overlay.scan(Table::Store, Span { start, end }, direction, &mut |key, value| {
             bytes += key.len() + value.len();
             pairs.push((key.to_vec(), value.to_vec()));
             let full = pairs.len() >= pairs_max || bytes >= SCAN_BYTES;
@@ -599,14 +605,14 @@ impl CallState {
         self.check_may_write("events.emit")?;
         check_key(key)?;
         check_value(value)?;
-        check("events of one input", self.usage.events as usize + 1, EVENTS_MAX as usize)?;
+        check("events of one input", self.0.usage.events as usize + 1, EVENTS_MAX as usize)?;
         self.charge_write(key.len() + value.len())?;
         // The events of an input are stored in one row, and sent to watchers together.
-        self.usage.event_bytes += key.len() + value.len();
-        check("bytes of the events of one input", self.usage.event_bytes, WRITE_BYTES_MAX)?;
-        self.events.push_borrowed(&self.context, kind, key, value);
-        self.usage.events += 1;
-        self.usage.puts += u32::from(kind == EventKind::Put);
+        self.0.usage.event_bytes += key.len() + value.len();
+        check("bytes of the events of one input", self.0.usage.event_bytes, WRITE_BYTES_MAX)?;
+        self.0.events.push_borrowed(&self.0.context, kind, key, value);
+        self.0.usage.events += 1;
+        self.0.usage.puts += u32::from(kind == EventKind::Put);
         Ok(())
     }
 }
@@ -616,15 +622,15 @@ impl CallState {
     /// Grants the machine a lease of its own, for `ttl_ms` milliseconds from the context's time.
     pub fn grant(&mut self, ttl_ms: u64) -> Result<Result<u64, LeaseFailure>, CallError> {
         self.charge_lease_change("leases.grant")?;
-        if self.leases.live >= self.leases_max {
+        if self.0.leases.live >= self.0.leases_max {
             return Ok(Err(LeaseFailure::TooMany));
         }
         if !self.may_grant()? {
-            self.usage.over_lease_quota = true;
+            self.0.usage.over_lease_quota = true;
             return Ok(Err(LeaseFailure::TooMany));
         }
-        let lease = Lease { of_machine: true, ..Lease::granted(self.context.time, ttl_ms) };
-        let id = lease::insert(&mut self.overlay, &mut self.leases, lease)?;
+        let lease = Lease { of_machine: true, ..Lease::granted(self.0.context.time, ttl_ms) };
+        let id = lease::insert(&mut self.0.overlay, &mut self.0.leases, lease)?;
         self.charge_lease(id, false)?;
         Ok(Ok(id))
     }
@@ -645,7 +651,7 @@ impl CallState {
         if self.living(id)?.is_none() {
             return Ok(Err(LeaseFailure::UnknownLease));
         }
-        lease::attach(&mut self.overlay, id, key)?;
+        lease::attach(&mut self.0.overlay, id, key)?;
         Ok(Ok(()))
     }
 
@@ -653,31 +659,31 @@ impl CallState {
     pub fn detach(&mut self, key: &[u8]) -> Result<(), CallError> {
         self.charge_lease_change("leases.detach")?;
         check_key(key)?;
-        Ok(lease::detach(&mut self.overlay, key)?)
+        Ok(lease::detach(&mut self.0.overlay, key)?)
     }
 
     /// The milliseconds left of a lease, at the time of the context or view. A query may see a lease with
     /// none left, until its end is in the log.
     pub fn remaining(&self, id: u64) -> Result<Result<u64, LeaseFailure>, CallError> {
-        let lease = match self.purpose {
+        let lease = match self.0.purpose {
             Purpose::Apply => self.living(id)?,
-            Purpose::Query => lease::find(&self.overlay, id)?,
+            Purpose::Query => lease::find(&self.0.overlay, id)?,
             purpose => return Err(CallError::Limit(format!("leases.remaining in {purpose:?}"))),
         };
-        let left = |lease: Lease| lease.end_ms(self.term_began_ms).saturating_sub(self.context.time);
+        let left = |lease: Lease| lease.end_ms(self.0.term_began_ms).saturating_sub(self.0.context.time);
         Ok(lease.map(left).ok_or(LeaseFailure::UnknownLease))
     }
 
     /// The lease `id`, if it is live.
     fn living(&self, id: u64) -> Result<Option<Lease>, Fault> {
-        let found = lease::find(&self.overlay, id)?;
-        Ok(found.filter(|lease| lease.lives(self.context.time, self.term_began_ms)))
+        let found = lease::find(&self.0.overlay, id)?;
+        Ok(found.filter(|lease| lease.lives(self.0.context.time, self.0.term_began_ms)))
     }
 
     fn charge_lease_change(&mut self, call: &str) -> Result<(), CallError> {
         self.check_may_write(call)?;
-        self.usage.lease_changes += 1;
-        check("lease changes of one input", self.usage.lease_changes as usize, LEASE_CHANGES_MAX as usize)
+        self.0.usage.lease_changes += 1;
+        check("lease changes of one input", self.0.usage.lease_changes as usize, LEASE_CHANGES_MAX as usize)
     }
 }
 
@@ -686,25 +692,29 @@ impl CallState {
     /// The source of the current input.
     #[doc(hidden)]
     pub fn origin(&self) -> &Origin {
-        &self.origin
+        &self.0.origin
     }
 
     pub(super) fn set_origin(&mut self, origin: Origin) {
-        self.origin = origin;
+        self.0.origin = origin;
     }
 
     pub(super) fn time_ms(&self) -> u64 {
-        self.context.time
+        self.0.context.time
     }
 
     pub(super) fn outbox_bytes_max(&self) -> u64 {
-        self.outbox_bytes_max
+        self.0.outbox_bytes_max
     }
 
     pub(super) fn charge_outbox_change(&mut self, call: &str) -> Result<(), CallError> {
         self.check_may_write(call)?;
-        self.usage.outbox_changes += 1;
-        check("outbox changes of one input", self.usage.outbox_changes as usize, OUTBOX_CHANGES_MAX as usize)
+        self.0.usage.outbox_changes += 1;
+        check(
+            "outbox changes of one input",
+            self.0.usage.outbox_changes as usize,
+            OUTBOX_CHANGES_MAX as usize,
+        )
     }
 }
 
@@ -716,40 +726,40 @@ impl CallState {
     }
 
     pub(super) fn principal(&self) -> Principal<'_> {
-        Principal::of(&self.user)
+        Principal::of(&self.0.user)
     }
 
     /// The text of the user, with the roles and claims.
     #[doc(hidden)]
     pub fn packed_user(&self) -> &str {
-        &self.user
+        &self.0.user
     }
 
     /// The caller, for a guest that asks for the user, the roles or the claims.
     #[doc(hidden)]
     pub fn ask_for_user(&mut self) -> Principal<'_> {
-        self.usage.has_asked_for_user = true;
+        self.0.usage.has_asked_for_user = true;
         self.principal()
     }
 
     /// Whether the result of the current call may depend on its caller.
     #[doc(hidden)]
     pub fn was_user_asked(&self) -> bool {
-        self.usage.has_asked_for_user
+        self.0.usage.has_asked_for_user
     }
 
     /// Logs a diagnostic line.
     pub fn log(&mut self, level: LogLevel, message: String) -> Result<(), CallError> {
-        check("log lines of one call", self.log_lines.len() + 1, LOG_LINES_MAX)?;
+        check("log lines of one call", self.0.log_lines.len() + 1, LOG_LINES_MAX)?;
         check("bytes of a log line", message.len(), LOG_LINE_BYTES_MAX)?;
-        self.log_lines.push(LogLine { level, message });
+        self.0.log_lines.push(LogLine { level, message });
         Ok(())
     }
 
     /// Writes one chunk of the snapshot being saved.
     pub fn write_chunk(&mut self, chunk: &[u8]) -> Result<(), CallError> {
         check("bytes of a snapshot chunk", chunk.len(), CHUNK_BYTES_MAX)?;
-        let Some(sink) = &mut self.save_to else {
+        let Some(sink) = &mut self.0.save_to else {
             return Err(CallError::Limit("snapshot-stream.write outside save".into()));
         };
         sink.write_all(chunk)
@@ -758,7 +768,7 @@ impl CallState {
 
     /// Reads the next bytes of the snapshot being restored: at most `limit`, empty only at the end.
     pub fn read_chunk(&mut self, limit: u32) -> Result<Vec<u8>, CallError> {
-        let Some(source) = &mut self.restore_from else {
+        let Some(source) = &mut self.0.restore_from else {
             return Err(CallError::Limit("snapshot-stream.read outside restore".into()));
         };
         if limit == 0 {
@@ -775,22 +785,22 @@ impl CallState {
 /// Checks of permissions and limits.
 impl CallState {
     fn check_may_read(&self, call: &str) -> Result<(), CallError> {
-        match self.purpose {
+        match self.0.purpose {
             Purpose::Apply | Purpose::Query => Ok(()),
             purpose => Err(CallError::Limit(format!("{call} in {purpose:?}"))),
         }
     }
 
     fn check_may_write(&self, call: &str) -> Result<(), CallError> {
-        match self.purpose {
+        match self.0.purpose {
             Purpose::Apply => Ok(()),
             purpose => Err(CallError::Limit(format!("{call} in {purpose:?}: {ONLY_APPLY_WRITES}"))),
         }
     }
 
     pub(super) fn charge_write(&mut self, bytes: usize) -> Result<(), CallError> {
-        self.usage.write_bytes += bytes;
-        let (written, max) = (self.usage.write_bytes, self.write_bytes_max);
+        self.0.usage.write_bytes += bytes;
+        let (written, max) = (self.0.usage.write_bytes, self.0.write_bytes_max);
         if written <= max {
             return Ok(());
         }

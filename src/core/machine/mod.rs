@@ -23,7 +23,7 @@
 //! - `indexing`: inputs that wait for an index; `table_editor`: the user of `statehouse table`
 //! - `principal`: the kind, name, roles and claims of a caller
 //! - [`guest`]: the interface to a running component; `wasm` implements it, tests have their own
-//! - [`view`]: the state that a batch starts from; `storage` implements it
+//! - [`view`]: the state that a batch starts from; `storage` implements it; `sort_key`: compares its keys
 //! - [`call`]: everything that one call into a guest may do to the state, with its limits
 //! - [`outcome`]: the results that clients receive; `input_records`: each input with its cost, for operators
 
@@ -53,6 +53,7 @@ pub mod resident;
 pub mod retention;
 pub mod session;
 pub mod settings;
+pub mod sort_key;
 pub mod state_size;
 pub mod stored;
 pub mod table_editor;

@@ -1,16 +1,21 @@
 //! The writes of a batch so far, layered over the view that it started from, with a savepoint for each input.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::sort_key::SortKey;
 use super::view::{Direction, Span, Table, View, Visitor, scan_over};
 use crate::error::Fault;
 
 /// A row that the batch has written; `None` if it has deleted it.
 type Row = Option<Bytes>;
+
+/// The rows of a table. They own their keys; a look-up borrows its key.
+type Rows<'k> = BTreeMap<SortKey<Cow<'k, [u8]>>, Row>;
 
 /// One write of a batch: the last one to its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +39,7 @@ pub(super) struct RowChange {
 pub struct Overlay {
     base: Arc<dyn View>,
     /// Indexed by the number of the table.
-    rows: [BTreeMap<Vec<u8>, Row>; Table::ALL.len()],
+    rows: [Rows<'static>; Table::ALL.len()],
     /// The undo log since the savepoint, newest last. The inner `None` means that the overlay had no row.
     undo: Vec<(Table, Vec<u8>, Option<Row>)>,
 }
@@ -47,10 +52,15 @@ impl Overlay {
 
     /// The value of `key`, including the writes so far.
     pub fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
-        match self.rows[table as usize].get(key) {
+        match self.row(table, key) {
             Some(row) => Ok(row.clone()),
             None => Ok(self.base.get(table, key)?.map(Bytes::from)),
         }
+    }
+
+    fn row<'a>(&'a self, table: Table, key: &'a [u8]) -> Option<&'a Row> {
+        let rows: &Rows<'a> = &self.rows[table as usize];
+        rows.get(&SortKey::new(Cow::Borrowed(key)))
     }
 
     /// Passes a hint on to the base: see [`View::prefetch`].
@@ -65,12 +75,12 @@ impl Overlay {
 
     /// The last write to each key of a table, in key order.
     pub(super) fn written(&self, table: Table) -> impl Iterator<Item = (&[u8], Option<&Bytes>)> {
-        self.rows[table as usize].iter().map(|(key, row)| (key.as_slice(), row.as_ref()))
+        self.rows[table as usize].iter().map(|(key, row)| (&*key.bytes, row.as_ref()))
     }
 
     /// Writes or deletes one row.
     pub fn put(&mut self, table: Table, key: Vec<u8>, value: Option<Bytes>) {
-        let former = self.rows[table as usize].insert(key.clone(), value);
+        let former = self.rows[table as usize].insert(SortKey::new(key.clone().into()), value);
         self.undo.push((table, key, former));
     }
 
@@ -82,6 +92,7 @@ impl Overlay {
     /// Undoes all writes since the savepoint.
     pub fn rollback(&mut self) {
         while let Some((table, key, former)) = self.undo.pop() {
+            let key = SortKey::new(Cow::Owned(key));
             match former {
                 Some(row) => self.rows[table as usize].insert(key, row),
                 None => self.rows[table as usize].remove(&key),
@@ -95,7 +106,7 @@ impl Overlay {
             self.undo.iter().map(|(table, key, _)| (*table, key.as_slice())).collect();
         keys.sort_unstable();
         keys.dedup();
-        let last = |table: Table, key: &[u8]| self.rows[table as usize].get(key).cloned().flatten();
+        let last = |table: Table, key: &[u8]| self.row(table, key).cloned().flatten();
         keys.into_iter()
             .map(|(table, key)| Write { table, key: key.to_vec(), value: last(table, key) })
             .collect()
@@ -117,7 +128,7 @@ impl Overlay {
                 Some(row) => row.as_ref().map_or(0, |value| size(value.len())),
                 None => self.base.get(table, key)?.map_or(0, |value| size(value.len())),
             };
-            let row = self.rows[table as usize].get(key).and_then(Option::as_ref);
+            let row = self.row(table, key).and_then(Option::as_ref);
             added += row.map_or(0, |value| size(value.len()));
         }
         Ok((removed, added))
@@ -154,9 +165,12 @@ impl Overlay {
         if span.end.is_some_and(|end| end <= span.start) {
             return Ok(());
         }
-        let end = span.end.map_or(Bound::Unbounded, Bound::Excluded);
-        let own = self.rows[table as usize].range::<[u8], _>((Bound::Included(span.start), end));
-        let own = own.map(|(key, row)| (key, row.as_ref()));
+        let rows: &Rows = &self.rows[table as usize];
+        let bound = |key| SortKey::new(Cow::Borrowed(key));
+        let end = span.end.map(bound).map_or(Bound::Unbounded, Bound::Excluded);
+        let own = rows
+            .range((Bound::Included(bound(span.start)), end))
+            .map(|(key, row)| (&key.bytes, row.as_ref()));
         let below = |visit: &mut Visitor| self.base.scan(table, span, direction, visit);
         match direction {
             Direction::Forward => scan_over(own, direction, below, visit),
@@ -181,10 +195,15 @@ impl Overlay {
 
     /// All writes, by table and key.
     pub fn into_writes(self) -> Vec<Write> {
-        let tables = Table::ALL.into_iter().zip(self.rows);
-        tables
-            .flat_map(|(table, rows)| rows.into_iter().map(move |(key, value)| Write { table, key, value }))
-            .collect()
+        let mut writes = Vec::with_capacity(self.rows.iter().map(Rows::len).sum());
+        for (table, rows) in Table::ALL.into_iter().zip(self.rows) {
+            writes.extend(rows.into_iter().map(|(key, value)| Write {
+                table,
+                key: key.bytes.into_owned(),
+                value,
+            }));
+        }
+        writes
     }
 }
 

@@ -7,7 +7,7 @@
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use futures_util::future::{BoxFuture, OptionFuture};
+use futures_util::future::{BoxFuture, Join, OptionFuture, Ready, join, ready};
 use futures_util::stream::{FuturesUnordered, Stream};
 use tonic::Status;
 
@@ -40,23 +40,12 @@ pub(super) fn cutoff(context: &ServiceContext, client: Option<&ClientInfo>) -> C
     })
 }
 
-/// A request in flight, and its size.
-struct Running<F> {
-    future: Pin<Box<F>>,
-    bytes: usize,
-}
+/// The size of a request in flight, and its future.
+type Running<F> = Join<Ready<usize>, F>;
 
-impl<F: Future> Future for Running<F> {
-    type Output = (usize, F::Output);
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let bytes = self.bytes;
-        self.future.as_mut().poll(context).map(|answer| (bytes, answer))
-    }
-}
-
-/// The answers of one stream. `begin` returns a request's size in bytes and its future.
-pub struct InFlight<S, B, F> {
+/// The answers of one stream. `begin` returns a request's size in bytes and its future. A large future
+/// should be boxed at once: each wrapper around it would copy it.
+pub struct InFlight<S, B, F: Future> {
     /// None when no more requests will come.
     requests: Option<S>,
     begin: B,
@@ -105,7 +94,7 @@ where
                 Poll::Ready(Some(Ok(request))) => {
                     let (bytes, future) = (self.begin)(request);
                     self.bytes += bytes;
-                    self.running.push(Running { future: Box::pin(future), bytes });
+                    self.running.push(join(ready(bytes), future));
                     any = true;
                 }
                 Poll::Ready(Some(Err(status))) => self.end(Some(status)),

@@ -115,6 +115,7 @@ pub(super) fn leases_options(state: &Options, sizes: DbOptions) -> Options {
     let mut blocks = block_options(&Cache::new_hyper_clock_cache(sizes.block_cache_bytes, 0));
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     blocks.set_partition_filters(true);
+    blocks.set_metadata_block_size(16 << 10);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
     let mut options = state.clone();
     options.set_block_based_table_factory(&blocks);

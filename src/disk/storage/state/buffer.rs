@@ -15,6 +15,7 @@ use foldhash::quality::FixedState;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::packed::PackedRows;
+use crate::machine::sort_key::SortKey;
 use crate::machine::view::{Direction, Span, Table};
 
 /// A scan takes this many keys from the index at first, and twice as many each further time.
@@ -103,16 +104,14 @@ impl WriteBuffer {
     /// Visits the last version of each row, in the order of tables and keys.
     pub fn visit_sorted(&self, mut visit: impl FnMut(Table, &[u8], Option<&[u8]>)) {
         let writes = self.writes.lock().clone();
-        let mut tables: [Vec<_>; Table::ALL.len()] = Default::default();
-        for (table, key, value) in writes.iter().flat_map(|rows| rows.iter()) {
-            tables[table as usize].push((key, value));
-        }
-        for (table, mut rows) in Table::ALL.into_iter().zip(tables) {
-            // The sort is stable: the versions of a key stay in their order.
-            rows.sort_by_key(|(key, _)| *key);
+        for table in Table::ALL {
+            let mut rows =
+                Vec::from_iter(rows_from(&writes, 0, table).map(|(key, id)| (SortKey::new(key), id)));
+            rows.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
             for versions in rows.chunk_by(|(one, _), (other, _)| one == other) {
-                let (key, value) = versions[versions.len() - 1];
-                visit(table, key, value);
+                let (key, last) =
+                    versions.iter().max_by_key(|(_, id)| (id.write, id.row)).expect("no chunk is empty");
+                visit(table, key.bytes, writes[last.write as usize].borrowed_value(last.row as usize));
             }
         }
     }

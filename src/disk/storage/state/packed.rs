@@ -56,8 +56,7 @@ impl PackedRows {
 
     /// All rows: table, key and value.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (Table, &[u8], Option<&[u8]>)> {
-        let value = |row| self.value_range(row).map(|range| &self.values[range]);
-        (0..self.len()).map(move |row| (self.table(row), self.key(row), value(row)))
+        (0..self.len()).map(|row| (self.table(row), self.key(row), self.borrowed_value(row)))
     }
 
     pub fn table(&self, row: usize) -> Table {
@@ -71,6 +70,10 @@ impl PackedRows {
     /// The value of a row, without a copy; `None` if the row is deleted.
     pub fn value(&self, row: usize) -> Option<Bytes> {
         self.value_range(row).map(|range| self.values.slice(range))
+    }
+
+    pub(super) fn borrowed_value(&self, row: usize) -> Option<&[u8]> {
+        self.value_range(row).map(|range| &self.values[range])
     }
 
     fn value_range(&self, row: usize) -> Option<Range<usize>> {

@@ -100,7 +100,7 @@ impl Commands for CommandsService {
             let leader_of = machine.as_ref().ok().filter(|_| name_leader).cloned();
             let ordered_in = machine.as_ref().ok().filter(|_| is_ordered).cloned();
             let client = (caller.through(&node), caller.clone());
-            let applying = apply(client, machine, command, numbered, idempotency_key, trace);
+            let applying = Box::pin(apply(client, machine, command, numbered, idempotency_key, trace));
             let applying = order.follow(ordered_in, applying);
             (bytes, entries.follow(applying, code_of_result).map(move |applied| (id, applied, leader_of)))
         };
@@ -136,7 +136,8 @@ impl Commands for CommandsService {
             let bytes = asked.request.len() + REQUEST_BYTES;
             let machine = addressee.follow(&asked.machine);
             let client = (caller.through(&node), caller.clone());
-            let asking = query(client, machine, asked.request, consistency, request_bytes_max, None);
+            let asking =
+                Box::pin(query(client, machine, asked.request, consistency, request_bytes_max, None));
             (bytes, entries.follow(asking, code_of_result).map(move |answer| (request.id, answer)))
         };
         let cutoff = cutoff(&self.0, requests.extensions().get());

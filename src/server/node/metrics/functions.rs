@@ -39,6 +39,8 @@ pub fn bucket_bound_ns(bucket: usize) -> u64 {
 
 #[derive(Debug, Default)]
 pub struct CallCounters {
+    /// Whether these are in the metrics under a label of their own.
+    pub is_labelled: bool,
     refusals: AtomicU64,
     crashes: AtomicU64,
     fuel: AtomicU64,
@@ -60,14 +62,17 @@ impl CallCounters {
         failures.fetch_add(1, Relaxed);
     }
 
-    /// The numbers, without the function that they belong to.
-    pub fn read(&self) -> FunctionCounts {
+    /// The numbers of these counters and the `others` together, without the function that they belong to.
+    pub fn read(&self, others: Option<&CallCounters>) -> FunctionCounts {
+        let sum = |counter: &dyn Fn(&CallCounters) -> &AtomicU64| {
+            counter(self).load(Relaxed) + others.map_or(0, |others| counter(others).load(Relaxed))
+        };
         FunctionCounts {
-            refusals: self.refusals.load(Relaxed),
-            crashes: self.crashes.load(Relaxed),
-            fuel: self.fuel.load(Relaxed),
-            time_ns: self.time_ns.load(Relaxed),
-            buckets: self.buckets.iter().map(|bucket| bucket.load(Relaxed)).collect(),
+            refusals: sum(&|it| &it.refusals),
+            crashes: sum(&|it| &it.crashes),
+            fuel: sum(&|it| &it.fuel),
+            time_ns: sum(&|it| &it.time_ns),
+            buckets: (0..BUCKETS).map(|bucket| sum(&|it| &it.buckets[bucket])).collect(),
             ..FunctionCounts::default()
         }
     }
@@ -95,7 +100,7 @@ impl FunctionMetrics {
         if labelled.len() == LABELS_MAX && !labelled.contains_key(&key) {
             return self.others.clone();
         }
-        let counters = Arc::default();
+        let counters = Arc::new(CallCounters { is_labelled: true, ..CallCounters::default() });
         labelled.insert(key, Arc::downgrade(&counters));
         counters
     }
@@ -104,8 +109,8 @@ impl FunctionMetrics {
 impl Collector for FunctionMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         let labelled = self.labelled.lock().clone().into_iter();
-        let mut all = Vec::from_iter(labelled.filter_map(|(key, it)| Some((key, it.upgrade()?.read()))));
-        all.push((labels(OTHERS, OTHERS, OTHERS), self.others.read()));
+        let mut all = Vec::from_iter(labelled.filter_map(|(key, it)| Some((key, it.upgrade()?.read(None)))));
+        all.push((labels(OTHERS, OTHERS, OTHERS), self.others.read(None)));
         for (name, help, value) in COUNTERS {
             let mut metric =
                 encoder.encode_descriptor(name, &format!("{help}."), None, MetricType::Counter)?;

@@ -17,6 +17,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use foldhash::fast::RandomState;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
 use tracing::Span;
@@ -269,11 +270,11 @@ impl RaftHandle {
             inputs: Vec::new(),
             out: Output::default(),
             replicas: HashMap::new(),
-            waiting: HashMap::new(),
+            waiting: HashMap::default(),
             spans: HashMap::new(),
             in_log: HashMap::new(),
             last_appended: (GroupId::CATALOG, Index(0)),
-            reading: HashMap::new(),
+            reading: HashMap::default(),
             transferring: HashMap::new(),
             asking: Vec::new(),
             last_id: 0,
@@ -404,7 +405,7 @@ struct RaftLoop {
     out: Output,
     replicas: HashMap<GroupId, Arc<Replica>>,
     /// Waiters of proposals that have no outcome yet.
-    waiting: HashMap<ProposalId, Waiter>,
+    waiting: HashMap<ProposalId, Waiter, RandomState>,
     /// Spans of traced proposals, until they are committed.
     spans: HashMap<ProposalId, Span>,
     /// Batches that this node has appended to a log, with their proposals.
@@ -412,7 +413,7 @@ struct RaftLoop {
     /// The latest of them, also after its commit.
     last_appended: (GroupId, Index),
     /// Waiters of reads that have no read index yet.
-    reading: HashMap<ReadId, oneshot::Sender<Result<ReadPoint, Error>>>,
+    reading: HashMap<ReadId, oneshot::Sender<Result<ReadPoint, Error>>, RandomState>,
     /// Waiters of leadership transfers in progress.
     transferring: HashMap<ProposalId, oneshot::Sender<Result<(), Error>>>,
     /// Status queries, which are answered at the end of a step.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
+use foldhash::fast::RandomState;
 use parking_lot::{RwLock, RwLockUpgradableReadGuard};
 use tokio::sync::{Notify, watch};
 
@@ -27,8 +28,8 @@ pub struct Registry {
 
 #[derive(Default)]
 struct Machines {
-    by_name: HashMap<Arc<str>, Arc<Machine>>,
-    by_group: HashMap<GroupId, Arc<Machine>>,
+    by_name: HashMap<Arc<str>, Arc<Machine>, RandomState>,
+    by_group: HashMap<GroupId, Arc<Machine>, RandomState>,
     sorted: BTreeMap<Arc<str>, Arc<Machine>>,
     resident: BTreeMap<GroupId, Arc<Machine>>,
     /// All machines, sorted by name. `None` from a change until the next scan.

@@ -21,7 +21,8 @@ struct Row {
     kind: CallKind,
     function: Box<str>,
     since_ms: u64,
-    all: CallCounters,
+    /// The calls that `exported` lacks, or has only in a sum with other functions.
+    rest: CallCounters,
     /// The calls that this node reports in its metrics, and no other node does.
     exported: OnceLock<Arc<CallCounters>>,
 }
@@ -39,11 +40,15 @@ impl Figures {
         context: &NodeContext,
     ) {
         let count_in = |row: &Row| {
-            row.all.count(call.result, call.cost);
             if is_exported {
                 let counters = || context.metrics.functions.counters(&self.machine, &row.function, row.kind);
-                row.exported.get_or_init(counters).count(call.result, call.cost);
+                let exported = row.exported.get_or_init(counters);
+                exported.count(call.result, call.cost);
+                if exported.is_labelled {
+                    return;
+                }
             }
+            row.rest.count(call.result, call.cost);
         };
         // The position of the call's row, or else the function for a new row.
         let find = |rows: &[Row]| {
@@ -62,9 +67,15 @@ impl Figures {
         drop(rows);
         let mut rows = self.rows.write();
         let at = find(&rows).unwrap_or_else(|function| {
-            let (all, exported) = (CallCounters::default(), OnceLock::new());
+            let (rest, exported) = (CallCounters::default(), OnceLock::new());
             rows.reserve_exact(1);
-            rows.push(Row { kind: call.kind, function: function.into(), since_ms: time_ms(), all, exported });
+            rows.push(Row {
+                kind: call.kind,
+                function: function.into(),
+                since_ms: time_ms(),
+                rest,
+                exported,
+            });
             rows.len() - 1
         });
         count_in(&rows[at]);
@@ -74,7 +85,8 @@ impl Figures {
         let mut answer = CallsAnswer::default();
         for row in self.rows.read().iter() {
             let (function, kind) = (row.function.to_string(), row.kind.name().into());
-            let counts = FunctionCounts { function, kind, since_ms: row.since_ms, ..row.all.read() };
+            let labelled = row.exported.get().map(Arc::as_ref).filter(|exported| exported.is_labelled);
+            let counts = FunctionCounts { function, kind, since_ms: row.since_ms, ..row.rest.read(labelled) };
             match row.kind {
                 CallKind::Query | CallKind::Live => answer.queries.push(counts),
                 _ => answer.inputs.push(counts),

@@ -220,7 +220,7 @@ impl Supervisor {
                 lower_priority();
                 headroom = Headroom::new(cores(), process_times(&context));
             }
-            work(&ready, &context, &own, headroom);
+            work(&ready, &context, &own, is_low, headroom);
         })?;
         self.started += 1;
         Ok(WorkerHandle { state, thread, seen: 0, unchanged_looks: 0 })
@@ -254,18 +254,24 @@ fn work(
     ready: &Receiver<Option<Arc<Replica>>>,
     context: &NodeContext,
     state: &WorkerState,
+    is_low: bool,
     mut headroom: Option<Headroom>,
 ) {
     let _guard = context.metrics.health.dead_tasks.guard("apply worker");
-    while let Some(replica) = ready.next() {
+    let mut next = None;
+    while let Some(replica) = next.take().or_else(|| ready.next()) {
         let begun = Duration::from_nanos(context.clock.elapsed_ns());
         state.passes.fetch_add(1, Ordering::Relaxed);
         let again = replica.work(context, || !ready.is_empty());
         state.passes.fetch_add(1, Ordering::Relaxed);
-        if again {
+        let is_replaced = state.replaced.load(Ordering::Relaxed);
+        if again && !is_replaced && !is_low && ready.is_empty() {
+            // Another worker would have to wake up, and would not find the machine in its processor's caches.
+            next = context.fairness.divert(replica, &context.clock);
+        } else if again {
             context.schedule(replica);
         }
-        if state.replaced.load(Ordering::Relaxed) {
+        if is_replaced {
             return;
         }
         if let Some(headroom) = &mut headroom {
