@@ -79,6 +79,9 @@ struct Options {
     /// Also run the typed bank in these languages, such as rust,go,ts,python, or its components (`.wasm`)
     #[arg(long, value_delimiter = ',')]
     typed: Vec<String>,
+    /// Leave out the bank without types
+    #[arg(long, requires = "typed")]
+    typed_only: bool,
     /// Also spread the accounts over these numbers of machines, such as 10,1000
     #[arg(long, value_delimiter = ',')]
     machines: Vec<usize>,
@@ -111,7 +114,7 @@ struct Subject {
 fn main() -> Result<()> {
     let options = Options::parse();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut guests = vec![Guest::plain()];
+    let mut guests = Vec::from_iter((!options.typed_only).then(Guest::plain));
     for language in &options.typed {
         guests.push(Guest::typed(&options.programs[0], language)?);
     }
