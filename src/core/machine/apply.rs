@@ -20,7 +20,7 @@ use super::batch::{Act, AppliedState, Batch, Create, Operation, SequenceInfo, Up
 use super::chain;
 use super::guest::{Ending, Guest, Input, Instance};
 use super::idempotency::rows::OpenEntry;
-use super::input_records::InputRun;
+use super::input_records::{Cost, InputRun};
 use super::lease::LeaseCounts;
 use super::outbox::DeferredWork;
 use super::outcome::{Context, HostCode, Outcome, OutcomeAt};
@@ -234,6 +234,8 @@ pub(super) struct BatchRun<'a> {
     pub(super) key_entry: Option<OpenEntry>,
     /// The offset of the next input.
     offset: u32,
+    /// The end of the last recorded input, unless an operation without an input has followed.
+    last_reading: Option<Cost>,
     /// `None` while the guest has it.
     call_state: Option<CallState>,
     /// The size of the machine's state, if it has a limit.
@@ -271,6 +273,7 @@ impl<'a> BatchRun<'a> {
             isolation: None,
             key_entry: None,
             offset: 0,
+            last_reading: None,
             call_state: Some(CallState::for_batch(view, &AppliedState { term_began, ..*applied_state })),
             size: None,
             runner,
@@ -293,7 +296,11 @@ impl<'a> BatchRun<'a> {
             self.prefetch(operations);
             for operation in operations {
                 self.begin_operation(operation);
+                let offset = self.offset;
                 outcomes.push(self.deduplicated(operation)?);
+                if self.offset == offset {
+                    self.last_reading = None;
+                }
             }
         }
         self.close_key_entry();
@@ -544,17 +551,19 @@ impl<'a> BatchRun<'a> {
     /// Runs one input with a savepoint.
     pub(super) fn input(&mut self, input: Input) -> Result<Outcome, Abort> {
         let (offset, earlier_notes, failure) = (self.offset, self.notes.len(), self.skip_failed_input());
-        let recorded = InputRun::begin(self.index, offset, failure.is_some());
+        let recorded = InputRun::begin(self.index, offset, failure.is_some(), self.last_reading);
+        let is_command = matches!(input, Input::Command(_));
         let outcome = match failure {
             Some(code) => Ok(Outcome::Host(code)),
             None => self.run_input(offset, &input),
         };
         if let (Some(run), Some(call_state)) = (recorded, &self.call_state) {
-            run.end(&input, call_state, outcome.as_ref().ok(), &self.notes[earlier_notes..]);
+            self.last_reading =
+                Some(run.end(input, call_state, outcome.as_ref().ok(), &self.notes[earlier_notes..]));
         }
         let outcome = outcome?;
         match outcome {
-            Outcome::Ok(_) => self.tally.commands += u64::from(matches!(input, Input::Command(_))),
+            Outcome::Ok(_) => self.tally.commands += u64::from(is_command),
             Outcome::Host(HostCode::Trapped | HostCode::Exhausted) => {
                 // An import finds the size of its steps by running out of fuel.
                 let is_edit = self.call_state().user() == Some(table_editor::USER);

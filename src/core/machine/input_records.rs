@@ -138,17 +138,30 @@ pub(super) struct InputRun {
 }
 
 impl InputRun {
-    /// Returns `None` unless this thread records the batch at `index`.
-    pub fn begin(index: Index, offset: u32, is_skipped: bool) -> Option<InputRun> {
+    /// Returns `None` unless this thread records the batch at `index`. An input that directly follows another
+    /// begins at its `last_reading`, because reading the clock is most of the cost of a record.
+    pub fn begin(
+        index: Index,
+        offset: u32,
+        is_skipped: bool,
+        last_reading: Option<Cost>,
+    ) -> Option<InputRun> {
         RECORDING.with_borrow(|recording| {
             let (_, meter) = recording.as_ref().filter(|(records, _)| records.index == index)?;
-            Some(InputRun { offset, is_skipped, meter: *meter, begun: meter() })
+            Some(InputRun { offset, is_skipped, meter: *meter, begun: last_reading.unwrap_or_else(meter) })
         })
     }
 
-    /// Records the input with its own notes. It has no outcome if it has aborted the run.
-    pub fn end(self, input: &Input, call_state: &CallState, outcome: Option<&Outcome>, notes: &[Note]) {
-        let Cost { time_ns, fuel } = (self.meter)();
+    /// Records the input with its own notes, and returns the meter's reading. It has no outcome if it has
+    /// aborted the run.
+    pub fn end(
+        self,
+        input: Input,
+        call_state: &CallState,
+        outcome: Option<&Outcome>,
+        notes: &[Note],
+    ) -> Cost {
+        let reading @ Cost { time_ns, fuel } = (self.meter)();
         let result = match outcome {
             Some(Outcome::Ok(_)) => CallResult::Answered,
             None | Some(Outcome::Host(HostCode::Trapped | HostCode::Exhausted)) => CallResult::Crashed,
@@ -158,8 +171,8 @@ impl InputRun {
         let line = |note: &Note| if let Note::Line(_, line) = note { Some(line.clone()) } else { None };
         let record = MeasuredInput {
             offset: self.offset,
-            kind: CallKind::of(input, call_state.origin()),
-            command: if let Input::Command(command) = input { command.clone() } else { Bytes::new() },
+            kind: CallKind::of(&input, call_state.origin()),
+            command: if let Input::Command(command) = input { command } else { Bytes::new() },
             user: if is_silent { String::new() } else { call_state.user().unwrap_or_default().to_owned() },
             result,
             cost: Cost { time_ns: time_ns - self.begun.time_ns, fuel: fuel.wrapping_sub(self.begun.fuel) },
@@ -170,6 +183,7 @@ impl InputRun {
                 records.put(record, self.is_skipped);
             }
         });
+        reading
     }
 }
 

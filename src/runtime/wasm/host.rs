@@ -148,12 +148,20 @@ fn scan(
 
 fn link_events(linker: &mut Linker<Data>) -> Result<()> {
     let mut events = linker.instance("statehouse:machine/events@0.1.0")?;
-    events.func_wrap("emit", |mut caller: Caller, (kind, key, value): (WitEventKind, Vec<u8>, Vec<u8>)| {
+    type Emit = (WitEventKind, WasmList<u8>, WasmList<u8>);
+    events.func_wrap("emit", |mut caller: Caller, (kind, key, value): Emit| {
         let kind = match kind {
             WitEventKind::Put => EventKind::Put,
             WitEventKind::Delete => EventKind::Delete,
         };
-        call(&mut caller, key.len() + value.len(), |state| state.emit(kind, key, value))
+        charge_call(&mut caller, key.len() + value.len())?;
+        // The call state leaves the store, so that the event can be read in place, in the guest's memory.
+        let Some(mut state) = caller.data_mut().call_state.take() else {
+            return caller.data_mut().call_state().map(|_| ());
+        };
+        let emitted = state.emit_borrowed(kind, key.as_le_slice(&caller), value.as_le_slice(&caller));
+        caller.data_mut().call_state = Some(state);
+        caller.data_mut().trap(emitted)
     })
 }
 

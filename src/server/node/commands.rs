@@ -78,14 +78,11 @@ impl Commands {
         {
             return Err(why);
         }
-        let trace = trace.map(TraceContext::to_bytes).unwrap_or_default();
-        let group = found.record.group();
-        let idempotency_key = idempotency_key.to_owned();
-        let operation = self.router.with_user(
-            requester,
-            group,
-            Operation { numbered, idempotency_key, trace, ..Operation::command(command) },
-        );
+        let (group, mut operation) = (found.record.group(), Operation::command(command));
+        operation.numbered = numbered;
+        operation.idempotency_key = idempotency_key.to_owned();
+        operation.trace = trace.map(TraceContext::to_bytes).unwrap_or_default();
+        self.router.set_user(requester, group, &mut operation);
         let clock = self.context.clock;
         let begun_ns = clock.elapsed_ns();
         let result = self.router.route(group, &operation).await;
@@ -192,12 +189,13 @@ impl Commands {
         self.context.inline_sync.interrupt();
         self.router.wait_consistent(&parts.replica, consistency).await?;
         let user = requester.principal(&self.catalog);
-        let (asked, now_ms) = ((&*user, &*request), self.context.clock.elapsed_ns() / 1_000_000);
+        let now_ns = self.context.clock.elapsed_ns();
+        let (asked, now_ms) = ((&*user, &*request), now_ns / 1_000_000);
         self.query_samples.offer(parts.replica.group, asked, now_ms);
         if let QueryExecutor::Stored(queries) = &parts.queries {
             let answered = {
                 let (state, short) = (parts.replica.read_state(), self.config.short_query_budget());
-                let answered = queries.query(&parts.replica, &state, &self.context, asked, short);
+                let answered = queries.query(&parts.replica, &state, &self.context, asked, short, now_ns);
                 answered.inspect_err(|why| self.report_failure(&found, &state.applied, &user, why))
             };
             if let Some(answered) = answered.map_err(|why| self.lifecycle.stop_after_fault(why))? {

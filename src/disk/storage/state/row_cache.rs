@@ -9,6 +9,7 @@ use std::hash::BuildHasher;
 
 use foldhash::quality::FixedState;
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 
 use crate::machine::idempotency::rows::is_read_once;
 use crate::machine::view::Table;
@@ -17,6 +18,8 @@ use crate::machine::view::Table;
 const SHARDS: usize = 16;
 /// Larger rows are not cached: copying them costs more than finding them.
 const ROW_BYTES_MAX: usize = 4 << 10;
+/// A row up to this size is inside the hash table, which saves a read one of two cache misses.
+const INLINE_BYTES: usize = 48;
 /// Memory for a row besides its key and value.
 const ROW_OVERHEAD_BYTES: usize = 128;
 /// The unit in which processors load memory.
@@ -57,7 +60,7 @@ struct CachedRow {
     table: Table,
     since: Version,
     /// The key, then the value.
-    bytes: Vec<u8>,
+    bytes: SmallVec<[u8; INLINE_BYTES]>,
     key_bytes: usize,
     exists: bool,
     /// Whether it was read since the last eviction.
@@ -163,7 +166,7 @@ impl CachedRow {
         (at.key.len() + value.len() <= ROW_BYTES_MAX).then(|| CachedRow {
             table: at.table,
             since: at.version,
-            bytes: [at.key, value].concat(),
+            bytes: SmallVec::from_vec([at.key, value].concat()),
             key_bytes: at.key.len(),
             exists,
             was_read: false,

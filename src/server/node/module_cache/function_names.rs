@@ -50,9 +50,28 @@ pub fn claimed_name(call: &[u8]) -> &str {
     name().unwrap_or_default()
 }
 
+/// Whether the first bytes of a call show that its [`claimed_name`] is `name`. Quicker than that function,
+/// but false for a call with white space.
+pub fn begins_with_name(call: &[u8], name: &str) -> bool {
+    match call {
+        [b'{', b'"', rest @ ..] => rest.get(name.len()) == Some(&b'"') && rest.starts_with(name.as_bytes()),
+        _ => name.is_empty() && !call.trim_ascii_start().starts_with(b"{"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_first_bytes_show_only_the_claimed_name() {
+        for call in ["", "bid", "{\"\":1}", "{\"bid\":1}", "{\"bids\":1}", "{\"ask\":1}", " {\"bid\":1}"] {
+            for name in ["", "bid", "bids"] {
+                let expected = claimed_name(call.as_bytes()) == name && !call.starts_with(' ');
+                assert_eq!(begins_with_name(call.as_bytes(), name), expected, "{call} {name}");
+            }
+        }
+    }
 
     #[test]
     fn only_a_plain_first_key_is_a_name() {

@@ -76,6 +76,7 @@ impl StoredQueries {
         context: &NodeContext,
         (user, request): (&str, &[u8]),
         budget: Budget,
+        now_ns: u64,
     ) -> Result<Option<QueryResponse>, Error> {
         let (module, seen) = (module_of(read_state)?, seen(read_state, replica, context));
         if is_builtin_kv(module) {
@@ -84,7 +85,7 @@ impl StoredQueries {
         let Some(pool) = self.pools.present(module).filter(|_| !self.long.contains(request)) else {
             return Ok(None);
         };
-        let run = QueryRun::begin(CallKind::Query, replica, context);
+        let run = QueryRun::begin_at(now_ns, replica, context);
         let (mut call_state, ending) =
             pool.1.query(call_state(read_state, seen, user), seen, request, budget);
         if !is_exhausted(&ending) {

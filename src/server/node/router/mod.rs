@@ -46,7 +46,7 @@ use super::metrics::seconds;
 use super::module_cache::ModuleCache;
 use super::peers::Peers;
 use super::replica::context::NodeContext;
-use super::replica::raft_loop::RaftRequest;
+use super::replica::raft_loop::{RaftRequest, Waiter};
 use super::replica::registry::Registry;
 use super::request_tracker;
 use super::requester::Requester;
@@ -235,6 +235,23 @@ impl Router {
             Some(module) => Some(Box::pin(self.admit_switch(group, module)).await?),
             None => None,
         };
+        let (waiter, reply) = oneshot::channel();
+        self.submit(group, operation, waiter)?;
+        let reply = match used {
+            Some(used) => module_switch::hold_until(used, reply),
+            None => reply,
+        };
+        match reply.await {
+            Ok(answer) => answer.and_then(|OutcomeWithReason { applied, reason }| {
+                Ok(OutcomeWithReason { applied: self.as_answered(group, operation, applied)?, reason })
+            }),
+            Err(_) => Err(Error::Unknown(self.stopped("it is unknown whether the command was applied"))),
+        }
+    }
+
+    /// Sends a copy of an operation to the raft loop, within the machine's rate. Inside an async function,
+    /// the copy would enlarge the future of every command.
+    fn submit(&self, group: GroupId, operation: &Operation, waiter: Waiter) -> Result<(), Error> {
         let mut admitted = operation.clone();
         match &mut admitted.act {
             Some(Act::Command(_)) if group != GroupId::CATALOG => self.check_rate(group)?,
@@ -247,19 +264,9 @@ impl Router {
             }
             _ => {}
         }
-        let (waiter, reply) = oneshot::channel();
         let raft_loop = &self.context.raft_loop;
         raft_loop.send(RaftRequest::Propose { group, operation: admitted, waiter: Some(waiter) });
-        let reply = match used {
-            Some(used) => module_switch::hold_until(used, reply),
-            None => reply,
-        };
-        match reply.await {
-            Ok(answer) => answer.and_then(|OutcomeWithReason { applied, reason }| {
-                Ok(OutcomeWithReason { applied: self.as_answered(group, operation, applied)?, reason })
-            }),
-            Err(_) => Err(Error::Unknown(self.stopped("it is unknown whether the command was applied"))),
-        }
+        Ok(())
     }
 
     /// Counts a command for a machine that this node leads.

@@ -29,14 +29,21 @@ impl Requester {
 
 impl Router {
     /// Adds the requester to an operation. The catalog needs neither roles nor quotas.
-    pub fn with_user(&self, requester: &Requester, group: GroupId, operation: Operation) -> Operation {
+    pub fn with_user(&self, requester: &Requester, group: GroupId, mut operation: Operation) -> Operation {
+        self.set_user(requester, group, &mut operation);
+        operation
+    }
+
+    /// The same in place: an operation is large.
+    pub fn set_user(&self, requester: &Requester, group: GroupId, operation: &mut Operation) {
         let name = requester.name();
         if requester.text().is_empty() || group == GroupId::CATALOG {
-            return Operation { user: name.to_owned(), quota: None, ..operation };
+            (operation.user, operation.quota) = (name.to_owned(), None);
+            return;
         }
         let of_user = || self.catalog.quota_of(table_editor::editor_of(name).unwrap_or(name));
         let quota = if operation.is_charged() { requester.stranger_quota().or_else(of_user) } else { None };
-        let user = requester.principal(&self.catalog).into_owned();
-        Operation { user, quota: quota.map(Box::new), ..operation }
+        (operation.user, operation.quota) =
+            (requester.principal(&self.catalog).into_owned(), quota.map(Box::new));
     }
 }

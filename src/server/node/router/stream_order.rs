@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
+use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 
 use super::Leader;
@@ -23,7 +24,7 @@ tokio::task_local! {
 /// Orders the commands of one stream. One task must poll all of them.
 #[derive(Default)]
 pub(crate) struct StreamOrder {
-    machines: HashMap<Arc<str>, Arc<Mutex<CommandQueue>>>,
+    machines: HashMap<Arc<str>, Arc<Mutex<CommandQueue>>, RandomState>,
 }
 
 impl StreamOrder {

@@ -41,8 +41,8 @@ use crate::wasm::instance::{last_query_fuel, peek_fuel_used};
 struct EndedCall<'a> {
     module: Option<Digest>,
     kind: CallKind,
-    /// The function that its bytes name, which the module may not have.
-    name: &'a str,
+    /// The command or the request.
+    bytes: &'a [u8],
     result: CallResult,
     cost: Cost,
 }
@@ -50,11 +50,11 @@ struct EndedCall<'a> {
 impl EndedCall<'_> {
     fn of_input(input: &MeasuredInput, module: Option<Digest>) -> EndedCall<'_> {
         let MeasuredInput { kind, result, cost, .. } = *input;
-        EndedCall { module, kind, name: claimed_name(&input.command), result, cost }
+        EndedCall { module, kind, bytes: &input.command, result, cost }
     }
 
     fn function(&self, context: &NodeContext) -> &str {
-        context.function_names.checked(self.module, self.kind, self.name)
+        context.function_names.checked(self.module, self.kind, claimed_name(self.bytes))
     }
 
     /// The fields that describe the call in each of its records.
@@ -180,6 +180,11 @@ impl<'a> QueryRun<'a> {
         QueryRun { kind, replica, context, begun_ns: context.clock.elapsed_ns() }
     }
 
+    /// For a caller that has just read the node's clock.
+    pub fn begin_at(begun_ns: u64, replica: &'a Replica, context: &'a NodeContext) -> QueryRun<'a> {
+        QueryRun { kind: CallKind::Query, replica, context, begun_ns }
+    }
+
     /// Counts the query, which has read the state `applied`, and logs its lines and its crash.
     pub fn end(
         self,
@@ -196,7 +201,7 @@ impl<'a> QueryRun<'a> {
             Ending::Fault(_) => return,
         };
         let cost = Cost { time_ns: context.clock.elapsed_ns() - begun_ns, fuel: last_query_fuel() };
-        let call = EndedCall { module: applied.module, kind, name: claimed_name(request), result, cost };
+        let call = EndedCall { module: applied.module, kind, bytes: request, result, cost };
         let time_ms = || context.clock.now().wall_ms;
         if !applied.module.is_some_and(is_known_kv) {
             replica.calls.figures.count(&call, true, time_ms, context);
