@@ -170,10 +170,10 @@ fn doctor_warns_before_keys_are_refused() {
     send("a").ok();
     assert!(!findings().contains("idempotency"));
     send("b").ok();
-    assert!(findings().contains(r#""ann" in sum have 322 B of 400 B (the setting `idempotency_bytes`)"#));
+    assert!(findings().contains(r#""ann" in sum have 322 B of 400 B (`statehouse machine set"#));
     assert_eq!(send("c").ok(), "3");
     run_as(&node, &root, &["machine", "set", "sum", "idempotency_bytes=default"]).ok();
     assert!(!findings().contains("idempotency"));
     run_as(&node, &root, &["user", "limit", "ann", "--state-bytes", "500"]).ok();
-    assert!(findings().contains("483 B of 500 B (the limit `state-bytes`)"));
+    assert!(findings().contains("483 B of 500 B (`statehouse user limit"));
 }

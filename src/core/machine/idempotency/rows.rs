@@ -39,6 +39,9 @@ const ENTRY_COMMANDS_MAX: usize = 16;
 /// For each key that may be added, this many expired ones are deleted.
 const EXPIRY_FACTOR: usize = 2;
 
+/// Far more than a cluster has users. Only the end users of a removed issuer can exceed it.
+const LISTED_ACCOUNTS_MAX: usize = 100_000;
+
 /// The stored form of a key.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct KeyRecord {
@@ -318,7 +321,11 @@ pub fn usage(view: &dyn View, is_issuer: impl Fn(&str) -> bool) -> Result<Vec<(S
                 return Ok(ControlFlow::Break(()));
             }
             usage.push((account.into_owned(), decode(row)?));
-            Ok(ControlFlow::Continue(()))
+            Ok(if usage.len() < LISTED_ACCOUNTS_MAX {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            })
         })?;
     }
     Ok(usage)

@@ -107,7 +107,7 @@ impl WriteBuffer {
         for table in Table::ALL {
             let mut rows =
                 Vec::from_iter(rows_from(&writes, 0, table).map(|(key, id)| (SortKey::new(key), id)));
-            rows.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+            rows.sort_unstable_by_key(|(key, _)| *key);
             for versions in rows.chunk_by(|(one, _), (other, _)| one == other) {
                 let (key, last) =
                     versions.iter().max_by_key(|(_, id)| (id.write, id.row)).expect("no chunk is empty");

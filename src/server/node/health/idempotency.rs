@@ -21,8 +21,8 @@ impl Health {
         Vec::from_iter(listed(found).map(|accounts| HealthCheck {
             name: "idempotency_keys".into(),
             problem: format!(
-                "idempotency keys are close to their limit, at which new ones are refused: {accounts}. Raise \
-                 the limit, or lower `idempotency_ttl` with `statehouse machine set`"
+                "idempotency keys are near or at the limit from which new ones are refused: {accounts}. \
+                 Raise that limit, or lower the machine's setting `idempotency_ttl`"
             ),
             fails: false,
         }))
@@ -42,7 +42,8 @@ impl Health {
     /// `None` if the user is far from the limit.
     fn describe_usage(&self, machine: &Machine, user: String, bytes: u64) -> Option<String> {
         let catalog = self.catalog.load();
-        let quota = match Principal::of(&user).is_stranger() {
+        let is_anonymous = Principal::of(&user).is_stranger();
+        let quota = match is_anonymous {
             true => Some(allowance::quota(&catalog.anonymous.limits.clone().unwrap_or_default(), true)),
             false => self.catalog.quota_of(table_editor::editor_of(&user).unwrap_or(&user)),
         };
@@ -50,13 +51,14 @@ impl Health {
             if user.is_empty() { String::new() } else { format!(" of {:?}", table_editor::shown(&user)) };
         let operation = Operation { user, quota: quota.map(Box::new), ..Operation::default() };
         let limit = machine.key_bytes_max(catalog.version(), &operation);
-        let source = match quota.is_some_and(|quota| quota.state_bytes_max == Some(limit)) {
-            true => "the limit `state-bytes`",
-            false => "the setting `idempotency_bytes`",
+        let command = match quota.is_some_and(|quota| quota.state_bytes_max == Some(limit)) {
+            true if is_anonymous => "auth anonymous --limit state-bytes=N",
+            true => "user limit USER --state-bytes N",
+            false => "machine set NAME idempotency_bytes=N",
         };
         (bytes.saturating_mul(100) > limit.saturating_mul(USED_PERCENT_MAX)).then(|| {
             let (name, bytes, limit) = (&machine.record.name, HumanBytes(bytes), HumanBytes(limit));
-            format!("those{owner} in {name} have {bytes} of {limit} ({source})")
+            format!("those{owner} in {name} have {bytes} of {limit} (`statehouse {command}`)")
         })
     }
 }
