@@ -160,8 +160,12 @@ async fn a_stream_takes_keys_and_refuses_wrong_ones() {
 #[test]
 fn doctor_warns_before_keys_are_refused() {
     let node = node_with_counter();
-    let limit = node.run(["machine", "show", "sum", "--json"]).json()["settings"]["idempotency_bytes"].take();
-    assert_eq!(limit["value"], 16_u64 << 30);
+    node.run(["machine", "create", "kv", "--module", "builtin:kv", "--timeout", "300"]).ok();
+    for (machine, world, default) in [("kv", "stored", 16_u64 << 30), ("sum", "resident", 256 << 20)] {
+        let shown = node.run(["machine", "show", machine, "--json"]).json();
+        assert_eq!(shown["world"], world);
+        assert_eq!(shown["settings"]["idempotency_bytes"]["value"], default);
+    }
     node.run(["machine", "set", "sum", "idempotency_bytes=400"]).ok();
     let root = enable(&node);
     let ann = add(&node, &root, "ann", &[&["command", "--machine", "sum"]]);
