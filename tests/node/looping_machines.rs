@@ -46,8 +46,9 @@ async fn eight_machines_that_loop_in_commands_leave_a_thread_to_the_others() {
     let worked = tokio::time::timeout(Duration::from_secs(180), work).await;
     worked.unwrap_or_else(|_| panic!("the others waited for looping machines: {:?}", begun.elapsed()));
     assert!(commands.iter().all(|command| !command.is_finished()), "a command ended too early for this test");
-    let threads = apply_threads(&node).await;
-    assert!((LOOPING..=LOOPING + 4).contains(&threads), "{threads} threads");
+    // On a busy computer, the worker of an ordinary machine may have been replaced too, and has yet to end.
+    let is_bounded = async || (LOOPING..=LOOPING + 4).contains(&apply_threads(&node).await);
+    WAIT.until_async("only the looping machines have additional threads", is_bounded).await;
 
     node.shutdown_within(Duration::from_millis(100)).await;
     for command in commands {
