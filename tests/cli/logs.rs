@@ -1,10 +1,13 @@
 //! `statehouse machine logs`, and the figures by function, on real nodes.
 
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::cluster::{ThreeNodes, lead};
+use crate::harness::cluster::{ThreeNodes, lead, ports, serve};
+use crate::harness::compiler;
 use crate::harness::process::{
     LoggedProcess, Node, assert_has, component, directory, json_lines, write_file,
 };
@@ -95,6 +98,23 @@ fn each_line_and_call_appears_once_at_any_node_through_a_failover_and_a_restart(
         .ok();
     three.node(1).run(["call", "lone", "say", "alone"]).ok();
     three.running().for_each(|node| assert_eq!(printed(logs(node, "lone")), ["say alone"]));
+}
+
+#[test]
+fn a_replica_that_still_compiles_leaves_no_gap() {
+    let (files, ports) = (directory(), [ports(), ports(), ports()]);
+    let endless = write_file(files.path(), "compile", "#!/bin/sh\nwhile [ -e \"$0\" ]; do sleep 1; done\n");
+    fs::set_permissions(&endless, fs::Permissions::from_mode(0o755)).unwrap();
+    let three = ThreeNodes::start_with(move |root, number| {
+        let mut command = serve(root, number, &ports);
+        command.envs((number == 2).then_some((compiler::VARIABLE, &endless)));
+        command
+    });
+    let node = three.node(0);
+    node.run(["machine", "create", "hall", "--module", &component("visitors"), "--timeout=120"]).ok();
+    node.run(["call", "hall", "say", "early", "--timeout=120"]).ok();
+    // On a busy computer, a node may answer too late.
+    WAIT.until("the log has no gap", || columns(&logs(node, "hall"), &["text"]) == ["early"]);
 }
 
 #[test]

@@ -188,7 +188,9 @@ describe("the console", () => {
     const guest = path.join(__dirname, "../../guests/visitors/visitors.component.wasm");
     cli(`machine create hall --module ${guest}`);
     const say = (text) => apply("hall", JSON.stringify({ say: { text } }));
-    const lines = () => region("Log").locator(".lines").allTextContents();
+    // On a busy computer, a replica may answer too late, which adds a gap.
+    const records = region("Log").locator("tr", { hasNotText: "does not answer" });
+    const lines = () => records.locator(".lines").allTextContents();
     say(`${MARKUP}\u202e\u001b[2J`);
     await open("machines/hall/calls");
     await see(`${MARKUP}\\u{202e}\\u{1b}[2J`, row("command say"));
@@ -204,9 +206,11 @@ describe("the console", () => {
     ]);
     await inspect("calls");
     await click("Pause");
+    const shown = await lines();
+    assert.equal(shown.length, 3, shown.join("\n"));
     say("later");
     for (let polls = 0; polls < 3; polls++) await page.waitForResponse("**/Calls/ReadLog");
-    assert.equal((await lines()).length, 3);
+    assert.deepEqual(await lines(), shown);
     await click("Resume");
     assert.equal((await lines())[0], "later");
     await fill("Filter", "Crash");

@@ -17,6 +17,8 @@ use prost::Message;
 use super::base::Base;
 use super::lifecycle::Lifecycle;
 use super::local_catalog::LocalCatalog;
+use super::replica::Replica;
+use super::replica::machine::NotOpen;
 use super::router::Router;
 use super::rpc::{CallLogPosition, CallsAnswer, CallsQuery, RpcMethod, RpcResult};
 use crate::catalog::MachineRecord;
@@ -65,7 +67,7 @@ impl CallReports {
         self.catalog.check_version(ClusterVersion::CALL_REPORTS, "the logs of machines").await?;
         let mut records = Vec::from_iter(log::begin(&mut position, &machine.record));
         let replicas = self.ask_all(&machine.record, Some(position.clone())).await;
-        if replicas.iter().all(|replica| replica.answer.is_none()) {
+        if replicas.iter().flat_map(|replica| &replica.answer).all(|answer| answer.log.applied == 0) {
             return Err(Error::Unavailable(format!("no replica of {:?} answers", request.machine)));
         }
         records.extend(log::merge(&mut position, replicas));
@@ -84,20 +86,32 @@ impl CallReports {
         Ok(figures::merge(self.ask_all(&machine.record, None).await))
     }
 
-    /// Answers for this node's replica, also if it is halted.
+    /// Answers for this node's replica, also if it is halted or has yet to open.
     pub fn answer(&self, query: &CallsQuery) -> Result<RpcResult, Error> {
-        let machine = self.router.find_local(&query.machine)?;
-        let replica = machine.replica().filter(|replica| replica.group.0 == query.group);
-        let replica = replica.ok_or_else(|| Error::Unavailable("the replica is not open".into()))?;
+        let replica = self.replica_of(query)?;
         Ok(RpcResult::Calls(Box::new(match &query.after {
-            None => replica.calls.figures.read(),
+            None => replica.map(|replica| replica.calls.figures.read()).unwrap_or_default(),
             Some(position) => {
                 let after = (Index(position.index), position.at_node(self.router.id().0));
-                let mut part = replica.calls.read_log(after, replica.read_state().applied.index);
+                let part = replica.map(|it| it.calls.read_log(after, it.read_state().applied.index));
+                let mut part = part.unwrap_or_default();
                 log::mark_start(&mut part, after.1, self.start_id, &self.catalog.node_name(self.router.id()));
                 CallsAnswer { log: part, ..CallsAnswer::default() }
             }
         })))
+    }
+
+    /// `None` until this node has learned of its replica and compiled the module: it has run no call then.
+    fn replica_of(&self, query: &CallsQuery) -> Result<Option<Arc<Replica>>, Error> {
+        let machine = match self.router.find_local(&query.machine) {
+            Err(Error::NotFound(_)) => return Ok(None),
+            found => found?,
+        };
+        match &machine.open {
+            Ok(open) if open.replica.group.0 == query.group => Ok(Some(open.replica.clone())),
+            Err(NotOpen::Waiting) => Ok(None),
+            _ => Err(Error::Unavailable("the replica is not open".into())),
+        }
     }
 
     async fn ask_all(&self, record: &MachineRecord, after: Option<CallLogPosition>) -> Vec<ReplicaAnswer> {
