@@ -1,21 +1,19 @@
 //! The writes of a batch so far, layered over the view that it started from, with a savepoint for each input.
+//!
+//! # Layout
+//! - `rows`: the rows of one table
 
-use std::borrow::Cow;
+mod rows;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Bound, ControlFlow};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::sort_key::SortKey;
+use self::rows::{FormerRow, WrittenRows};
 use super::view::{Direction, Span, Table, View, Visitor, scan_over};
 use crate::error::Fault;
-
-/// A row that the batch has written; `None` if it has deleted it.
-type Row = Option<Bytes>;
-
-/// The rows of a table. They own their keys; a look-up borrows its key.
-type Rows<'k> = BTreeMap<SortKey<Cow<'k, [u8]>>, Row>;
 
 /// One write of a batch: the last one to its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,9 +37,9 @@ pub(super) struct RowChange {
 pub struct Overlay {
     base: Arc<dyn View>,
     /// Indexed by the number of the table.
-    rows: [Rows<'static>; Table::ALL.len()],
-    /// The undo log since the savepoint, newest last. The inner `None` means that the overlay had no row.
-    undo: Vec<(Table, Vec<u8>, Option<Row>)>,
+    rows: [WrittenRows; Table::ALL.len()],
+    /// The undo log since the savepoint, newest last.
+    undo: Vec<(Table, FormerRow)>,
 }
 
 impl Overlay {
@@ -52,15 +50,15 @@ impl Overlay {
 
     /// The value of `key`, including the writes so far.
     pub fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
-        match self.row(table, key) {
+        match self.rows[table as usize].get(key) {
             Some(row) => Ok(row.clone()),
             None => Ok(self.base.get(table, key)?.map(Bytes::from)),
         }
     }
 
-    fn row<'a>(&'a self, table: Table, key: &'a [u8]) -> Option<&'a Row> {
-        let rows: &Rows<'a> = &self.rows[table as usize];
-        rows.get(&SortKey::new(Cow::Borrowed(key)))
+    /// Whether the batch has written or deleted a row.
+    pub(super) fn has_written(&self, table: Table, key: &[u8]) -> bool {
+        self.rows[table as usize].get(key).is_some()
     }
 
     /// Passes a hint on to the base: see [`View::prefetch`].
@@ -75,13 +73,12 @@ impl Overlay {
 
     /// The last write to each key of a table, in key order.
     pub(super) fn written(&self, table: Table) -> impl Iterator<Item = (&[u8], Option<&Bytes>)> {
-        self.rows[table as usize].iter().map(|(key, row)| (&*key.bytes, row.as_ref()))
+        self.rows[table as usize].range(Span { start: &[], end: None })
     }
 
     /// Writes or deletes one row.
     pub fn put(&mut self, table: Table, key: Vec<u8>, value: Option<Bytes>) {
-        let former = self.rows[table as usize].insert(SortKey::new(key.clone().into()), value);
-        self.undo.push((table, key, former));
+        self.undo.push((table, self.rows[table as usize].put(key, value)));
     }
 
     /// Sets the savepoint to which [`rollback`](Overlay::rollback) returns.
@@ -91,44 +88,43 @@ impl Overlay {
 
     /// Undoes all writes since the savepoint.
     pub fn rollback(&mut self) {
-        while let Some((table, key, former)) = self.undo.pop() {
-            let key = SortKey::new(Cow::Owned(key));
-            match former {
-                Some(row) => self.rows[table as usize].insert(key, row),
-                None => self.rows[table as usize].remove(&key),
-            };
+        while let Some((table, former)) = self.undo.pop() {
+            self.rows[table as usize].undo(former);
         }
     }
 
     /// The writes since the savepoint: the last one to each key, by table and key.
     pub fn since_savepoint(&self) -> Vec<Write> {
-        let mut keys: Vec<(Table, &[u8])> =
-            self.undo.iter().map(|(table, key, _)| (*table, key.as_slice())).collect();
-        keys.sort_unstable();
-        keys.dedup();
-        let last = |table: Table, key: &[u8]| self.row(table, key).cloned().flatten();
-        keys.into_iter()
-            .map(|(table, key)| Write { table, key: key.to_vec(), value: last(table, key) })
+        let last = BTreeMap::from_iter(self.undo.iter().map(|(table, former)| {
+            let (key, row) = self.rows[*table as usize].at(former.position);
+            ((*table, key), row)
+        }));
+        last.into_iter()
+            .map(|((table, key), row)| Write { table, key: key.to_vec(), value: row.cloned() })
             .collect()
+    }
+
+    /// The first write to each key of a table since the savepoint, which has the row of that time.
+    fn first_writes(&self, table: Table) -> impl Iterator<Item = &FormerRow> {
+        let mut seen = BTreeSet::new();
+        let is_first = move |(of, former): &&(Table, FormerRow)| *of == table && seen.insert(former.position);
+        self.undo.iter().filter(is_first).map(|(_, former)| former)
     }
 
     /// The bytes of keys and values in a table that the writes since the savepoint removed and added, for
     /// keys that are `counted`.
     pub fn changed_bytes(&self, table: Table, counted: impl Fn(&[u8]) -> bool) -> Result<(u64, u64), Fault> {
         let (mut removed, mut added) = (0, 0);
-        let mut seen = BTreeSet::new();
-        // The first entry of a key has its row at the savepoint.
-        for (_, key, former) in self.undo.iter().filter(|(written, key, _)| *written == table && counted(key))
-        {
-            if !seen.insert(key) {
+        for former in self.first_writes(table) {
+            let (key, row) = self.rows[table as usize].at(former.position);
+            if !counted(key) {
                 continue;
             }
             let size = |value: usize| (key.len() + value) as u64;
-            removed += match former {
+            removed += match &former.row {
                 Some(row) => row.as_ref().map_or(0, |value| size(value.len())),
                 None => self.base.get(table, key)?.map_or(0, |value| size(value.len())),
             };
-            let row = self.row(table, key).and_then(Option::as_ref);
             added += row.map_or(0, |value| size(value.len()));
         }
         Ok((removed, added))
@@ -136,21 +132,18 @@ impl Overlay {
 
     /// The rows of a table that differ from those at the savepoint, in key order.
     pub(super) fn changes(&self, table: Table) -> Result<Vec<RowChange>, Fault> {
-        let mut saved = BTreeMap::new();
-        for (_, key, former) in self.undo.iter().filter(|(written, ..)| *written == table) {
-            saved.entry(key).or_insert(former);
-        }
-        let mut changes = Vec::with_capacity(saved.len());
-        for (key, former) in saved {
-            let before = match former {
+        let mut changes = Vec::new();
+        for former in self.first_writes(table) {
+            let (key, after) = self.rows[table as usize].at(former.position);
+            let before = match &former.row {
                 Some(row) => row.clone(),
                 None => self.base.get(table, key)?.map(Bytes::from),
             };
-            let after = self.get(table, key)?;
-            if before != after {
-                changes.push(RowChange { key: key.clone(), before, after });
+            if before.as_ref() != after {
+                changes.push(RowChange { key: key.to_vec(), before, after: after.cloned() });
             }
         }
+        changes.sort_unstable_by(|one, other| one.key.cmp(&other.key));
         Ok(changes)
     }
 
@@ -165,12 +158,7 @@ impl Overlay {
         if span.end.is_some_and(|end| end <= span.start) {
             return Ok(());
         }
-        let rows: &Rows = &self.rows[table as usize];
-        let bound = |key| SortKey::new(Cow::Borrowed(key));
-        let end = span.end.map(bound).map_or(Bound::Unbounded, Bound::Excluded);
-        let own = rows
-            .range((Bound::Included(bound(span.start)), end))
-            .map(|(key, row)| (&key.bytes, row.as_ref()));
+        let own = self.rows[table as usize].range(span);
         let below = |visit: &mut Visitor| self.base.scan(table, span, direction, visit);
         match direction {
             Direction::Forward => scan_over(own, direction, below, visit),
@@ -195,13 +183,9 @@ impl Overlay {
 
     /// All writes, by table and key.
     pub fn into_writes(self) -> Vec<Write> {
-        let mut writes = Vec::with_capacity(self.rows.iter().map(Rows::len).sum());
+        let mut writes = Vec::with_capacity(self.rows.iter().map(WrittenRows::count).sum());
         for (table, rows) in Table::ALL.into_iter().zip(self.rows) {
-            writes.extend(rows.into_iter().map(|(key, value)| Write {
-                table,
-                key: key.bytes.into_owned(),
-                value,
-            }));
+            writes.extend(rows.into_sorted().map(|(key, value)| Write { table, key, value }));
         }
         writes
     }
@@ -229,18 +213,34 @@ mod tests {
         Put(u8, Option<u8>),
         Savepoint,
         Rollback,
+        Scan,
     }
 
     fn steps() -> impl Strategy<Value = Vec<Step>> {
         let step = prop_oneof![
-            8 => (0..12u8, proptest::option::of(any::<u8>())).prop_map(|(k, v)| Step::Put(k, v)),
-            1 => Just(Step::Savepoint),
-            1 => Just(Step::Rollback),
+            1 => Just(Step::Scan),
+            16 => (0..12u8, proptest::option::of(any::<u8>())).prop_map(|(k, v)| Step::Put(k, v)),
+            2 => Just(Step::Savepoint),
+            2 => Just(Step::Rollback),
         ];
         proptest::collection::vec(step, 0..60)
     }
 
     proptest! {
+        #[test]
+        fn writes_are_in_key_order_with_and_without_a_scan(keys: Vec<u8>, scan_at in 0..100_usize) {
+            let (mut overlay, mut model) = (Overlay::over(Arc::new(MemoryView::default())), BTreeMap::new());
+            for (at, key) in keys.into_iter().enumerate() {
+                let value = Some(Bytes::from(at.to_string()));
+                overlay.put(Table::Store, vec![key], value.clone());
+                model.insert(key, Write { table: Table::Store, key: vec![key], value });
+                prop_assert!(at != scan_at || overlay.written(Table::Store).count() == model.len());
+            }
+            let expected = Vec::from_iter(model.into_values());
+            prop_assert_eq!(&overlay.since_savepoint(), &expected);
+            prop_assert_eq!(overlay.into_writes(), expected);
+        }
+
         #[test]
         fn behaves_like_a_map_with_savepoints(
             base in proptest::collection::btree_map(0..12u8, any::<u8>(), 0..8),
@@ -262,8 +262,11 @@ mod tests {
                     }
                     Step::Savepoint => { overlay.savepoint(); saved = model.clone(); }
                     Step::Rollback => { overlay.rollback(); model = saved.clone(); }
+                    Step::Scan => prop_assert!(overlay.written(Table::Store).is_sorted()),
                 }
             }
+            let changed = overlay.changes(Table::Store).unwrap().into_iter().map(|change| change.key[0]);
+            prop_assert!(changed.eq((0..12).filter(|key| saved.get(key) != model.get(key))));
             let end_key = end.map(|e| vec![e]);
             let span = Span { start: &[start], end: end_key.as_deref() };
             let mut expected: Vec<_> = model

@@ -30,7 +30,7 @@ impl<'a> IdempotencyKey<'a> {
         match field.split_once(':').filter(|_| field.len() > KEY_BYTES_MAX) {
             Some((hex, text)) => IdempotencyKey {
                 text,
-                fingerprint: hex.get(..2 * blake3::OUT_LEN).and_then(|hex| Hash::from_hex(hex).ok()),
+                fingerprint: hex.as_bytes().first_chunk().map(decode_hash),
             },
             None => IdempotencyKey { text: field, fingerprint: None },
         }
@@ -58,6 +58,12 @@ impl<'a> IdempotencyKey<'a> {
     pub(super) fn other_spelling(self) -> String {
         unquote(self.text).unwrap_or_else(|| quote(self.text))
     }
+}
+
+/// Decodes the digits that a node has written. `Hash::from_hex` branches on each, which takes a microsecond.
+fn decode_hash(hex: &[u8; 2 * blake3::OUT_LEN]) -> Hash {
+    let digit = |at: usize| (hex[at] & 0xf) + 9 * (hex[at] >> 6);
+    Hash::from_bytes(std::array::from_fn(|at| (digit(2 * at) << 4) | digit(2 * at + 1)))
 }
 
 fn quote(text: &str) -> String {

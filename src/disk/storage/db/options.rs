@@ -118,6 +118,9 @@ pub(super) fn leases_options(state: &Options, sizes: DbOptions) -> Options {
     blocks.set_metadata_block_size(16 << 10);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
     let mut options = state.clone();
+    // The rows consist mostly of hashes, and are rewritten several times on their way to the last level.
+    options.set_compression_type(DBCompressionType::None);
+    options.set_bottommost_compression_type(DBCompressionType::Lz4);
     options.set_block_based_table_factory(&blocks);
     options
 }
