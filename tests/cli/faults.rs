@@ -278,6 +278,8 @@ fn looping(directory: &Path, stop_wait_ms: u32) -> (Node, std::thread::JoinHandl
     );
     let node = Node::serve(&directory.join("data"), &["--config", &write_file(directory, "s.toml", text)]);
     let node = node.with_machine("attacker", &write_file(directory, "attacker.wasm", attacker()));
+    // Compiled now, because the compiler would give way to the loop.
+    node.run(["module", "push", &component("notes")]).ok();
     let mut apply = node.command(["apply", "attacker", "loop"]);
     let client = std::thread::spawn(move || run_with(&mut apply, b""));
     SOON.until("the command arrives", || node.page("/metrics").1.contains("statehouse_commands_total 1\n"));
