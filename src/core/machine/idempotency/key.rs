@@ -28,10 +28,9 @@ impl<'a> IdempotencyKey<'a> {
     pub fn of(operation: &'a Operation) -> IdempotencyKey<'a> {
         let field = operation.idempotency_key.as_str();
         match field.split_once(':').filter(|_| field.len() > KEY_BYTES_MAX) {
-            Some((hex, text)) => IdempotencyKey {
-                text,
-                fingerprint: hex.as_bytes().first_chunk().map(decode_hash),
-            },
+            Some((hex, text)) => {
+                IdempotencyKey { text, fingerprint: hex.as_bytes().first_chunk().map(decode_hash) }
+            }
             None => IdempotencyKey { text: field, fingerprint: None },
         }
     }

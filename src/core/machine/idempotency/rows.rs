@@ -179,7 +179,12 @@ impl KeyRows<'_> {
     }
 
     /// The record of a key that has not expired. `was_new`: its row is known to be missing before the batch.
-    pub fn find(&mut self, open: &mut OpenEntry, call: &KeyedCall, was_new: bool) -> Result<Option<KeyRecord>, Fault> {
+    pub fn find(
+        &mut self,
+        open: &mut OpenEntry,
+        call: &KeyedCall,
+        was_new: bool,
+    ) -> Result<Option<KeyRecord>, Fault> {
         let is_new = was_new && !self.overlay.has_written(Table::Leases, &call.row);
         let mut found = if is_new { None } else { self.live_record(open, &call.row)? };
         let has_earlier_keys = open.queue.compact_from.is_some_and(|from| open.queue.front < from);
