@@ -12,7 +12,6 @@
 //! An input that runs out of fuel or stack may complete on another replica. The batch then has no effect here
 //! until the log has a decision, which comes back as a [`BatchPlan`].
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -233,8 +232,6 @@ pub(super) struct BatchRun<'a> {
     pub(super) isolation: Option<bool>,
     /// The idempotency keys of the latest commands.
     pub(super) key_entry: Option<OpenEntry>,
-    /// Rows of the next idempotency keys that did not exist before the batch.
-    pub(super) new_key_rows: VecDeque<Vec<u8>>,
     /// The offset of the next input.
     offset: u32,
     /// The end of the last recorded input, unless an operation without an input has followed.
@@ -275,7 +272,6 @@ impl<'a> BatchRun<'a> {
             deferred: DeferredWork::default(),
             isolation: None,
             key_entry: None,
-            new_key_rows: VecDeque::new(),
             offset: 0,
             last_reading: None,
             call_state: Some(CallState::for_batch(view, &AppliedState { term_began, ..*applied_state })),
@@ -298,7 +294,6 @@ impl<'a> BatchRun<'a> {
         self.call_state().expect_inputs(batch.operations.len());
         for operations in batch.operations.chunks(PREFETCHED_OPERATIONS) {
             self.prefetch(operations);
-            self.find_new_keys(operations)?;
             for operation in operations {
                 self.begin_operation(operation);
                 let offset = self.offset;

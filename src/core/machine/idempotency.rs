@@ -22,7 +22,7 @@ use super::batch::Operation;
 use super::outcome::{HostCode, Outcome, OutcomeAt};
 use super::principal::{CallerKind, Principal};
 use super::settings::{DEFAULTS, Settings};
-use super::view::{Table, View};
+use super::view::View;
 use crate::error::Fault;
 use crate::id::ClusterVersion;
 
@@ -59,17 +59,6 @@ pub fn outcome_in(view: &dyn View, operation: &Operation) -> Result<Option<Outco
 }
 
 impl BatchRun<'_> {
-    /// Looks up the keys of the next operations together. Nearly all are new, and RocksDB has to ask the
-    /// filters of several files for each.
-    pub(super) fn find_new_keys(&mut self, operations: &[Operation]) -> Result<(), Fault> {
-        let keyed = operations.iter().filter(|operation| !operation.idempotency_key.is_empty());
-        if self.version >= ClusterVersion::STABLE_KEYS && keyed.clone().count() > 1 {
-            let rows = keyed.map(|it| rows::compact_row(it.account(), IdempotencyKey::of(it))).collect();
-            self.new_key_rows = self.host_rows().0.base().missing(Table::Leases, rows)?.into();
-        }
-        Ok(())
-    }
-
     /// Applies a command with an idempotency key once, however often it is sent.
     pub(super) fn idempotent(&mut self, operation: &Operation, command: &[u8]) -> Result<OutcomeAt, Abort> {
         let user = operation.account();
@@ -95,8 +84,7 @@ impl BatchRun<'_> {
         // A leader may learn of the cluster's version after the node that added a fingerprint, so the key is
         // read in the same way in batches of all versions.
         let call = entry.call(IdempotencyKey::of(operation), command);
-        let was_new = self.new_key_rows.pop_front_if(|row| *row == call.row).is_some();
-        if let Some(record) = self.keys().find(entry, &call, was_new)? {
+        if let Some(record) = self.keys().find(entry, &call)? {
             if !record.is_of(&call) {
                 return Ok(self.here(Outcome::Host(HostCode::KeyReused)));
             }

@@ -56,11 +56,6 @@ impl Overlay {
         }
     }
 
-    /// Whether the batch has written or deleted a row.
-    pub(super) fn has_written(&self, table: Table, key: &[u8]) -> bool {
-        self.rows[table as usize].get(key).is_some()
-    }
-
     /// Passes a hint on to the base: see [`View::prefetch`].
     pub(super) fn prefetch(&self, table: Table, keys: &[Vec<u8>]) {
         self.base.prefetch(table, keys);

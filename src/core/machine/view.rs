@@ -58,12 +58,6 @@ pub trait View: Send + Sync {
 
     /// A hint that `keys` will be read soon. It changes no result.
     fn prefetch(&self, _table: Table, _keys: &[Vec<u8>]) {}
-
-    /// Some of the `keys` that have no row. Only a view that finds them faster together returns any.
-    #[doc(hidden)]
-    fn missing(&self, _table: Table, _keys: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, Fault> {
-        Ok(Vec::new())
-    }
 }
 
 impl dyn View + '_ {
@@ -155,12 +149,6 @@ impl MemoryView {
 impl View for MemoryView {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
         Ok(self.rows.get(&(table, key.to_vec())).map(|value| value.to_vec()))
-    }
-
-    /// Gains nothing here, but lets the simulations take the same path as nodes.
-    #[cfg(any(test, feature = "testing"))]
-    fn missing(&self, table: Table, keys: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, Fault> {
-        Ok(keys.into_iter().filter(|key| !self.rows.contains_key(&(table, key.clone()))).collect())
     }
 
     fn scan(&self, table: Table, span: Span, direction: Direction, visit: &mut Visitor) -> Result<(), Fault> {

@@ -259,13 +259,6 @@ impl Db {
         self.get_with(family, key, &self.latest)
     }
 
-    /// For each of `keys`, whether it has a row now.
-    pub(super) fn contains_each(&self, family: FamilyName, keys: &[Vec<u8>]) -> Result<Vec<bool>, Fault> {
-        self.begin_call()?;
-        let rows = self.db.batched_multi_get_cf_opt(self.family(family)?, keys, false, &self.latest);
-        rows.into_iter().map(|row| Ok(row.map_err(|e| self.stop("reading", &e))?.is_some())).collect()
-    }
-
     /// Visits the rows of `scan` in their latest version.
     pub fn scan(&self, scan: Scan, visit: &mut Visitor) -> Result<(), Fault> {
         self.scan_with(scan, ReadOptions::default(), visit)

@@ -118,7 +118,7 @@ pub(crate) struct KeyQueue {
 pub(super) struct KeyedCall<'k> {
     key: IdempotencyKey<'k>,
     /// The key of the record's row.
-    pub row: Vec<u8>,
+    row: Vec<u8>,
     command_hash: Hash,
 }
 
@@ -178,15 +178,9 @@ impl KeyRows<'_> {
         Ok(OpenEntry { entry, queue, queued_bytes: self.bytes_of(user)?, commands_left })
     }
 
-    /// The record of a key that has not expired. `was_new`: its row is known to be missing before the batch.
-    pub fn find(
-        &mut self,
-        open: &mut OpenEntry,
-        call: &KeyedCall,
-        was_new: bool,
-    ) -> Result<Option<KeyRecord>, Fault> {
-        let is_new = was_new && !self.overlay.has_written(Table::Leases, &call.row);
-        let mut found = if is_new { None } else { self.live_record(open, &call.row)? };
+    /// The record of a key that has not expired.
+    pub fn find(&mut self, open: &mut OpenEntry, call: &KeyedCall) -> Result<Option<KeyRecord>, Fault> {
+        let mut found = self.live_record(open, &call.row)?;
         let has_earlier_keys = open.queue.compact_from.is_some_and(|from| open.queue.front < from);
         if has_earlier_keys {
             for row in full_rows(&open.entry.user, call.key) {
@@ -352,7 +346,7 @@ fn id_of(user: &str, key: &str) -> [u8; 32] {
     hasher.finalize().into()
 }
 
-pub(super) fn compact_row(user: &str, key: IdempotencyKey) -> Vec<u8> {
+fn compact_row(user: &str, key: IdempotencyKey) -> Vec<u8> {
     record_key(&id_of(user, &key.unquoted())[..COMPACT_ID_BYTES])
 }
 

@@ -666,18 +666,3 @@ fn buffers_are_bounded_and_idle_machines_keep_none() {
     assert_eq!(of_idle.strong_count(), 0);
     assert_eq!(idle.get(Table::Events, b"row").unwrap().as_deref(), Some(&b"idle"[..]));
 }
-
-#[test]
-fn no_row_in_a_file_a_memtable_or_a_buffer_counts_as_missing() {
-    let ((_place, state), group) = (new_state(), GroupId(1));
-    put(&state, group, 1, &[(Table::Leases, "flushed", "")]);
-    put(&state, GroupId(2), 1, &[(Table::Leases, "foreign", "")]);
-    state.flush().unwrap();
-    put(&state, group, 2, &[(Table::Leases, "drained", "")]);
-    state.buffers.drain().unwrap();
-    put(&state, group, 3, &[(Table::Leases, "buffered", "")]);
-    let keys = |text: &str| Vec::from_iter(text.split_whitespace().map(Vec::from));
-    let missing = |text| state.view(group).missing(Table::Leases, keys(text)).unwrap();
-    assert_eq!(missing("new flushed buffered foreign flushed drained new"), keys("new foreign new"));
-    assert_eq!(missing("buffered buffered"), keys(""));
-}

@@ -131,18 +131,6 @@ impl View for MachineView {
         });
         cache.prefetch(&Vec::from_iter(hashes));
     }
-
-    fn missing(&self, table: Table, mut rows: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, Fault> {
-        let MachineView::Latest(MachineRows { buffers, .. }) = self else { return Ok(Vec::new()) };
-        let generation = self.generation();
-        // The buffers come first, because a drain may move their rows to RocksDB meanwhile.
-        for buffer in buffers.buffered(generation.group()).iter().flatten() {
-            rows.retain(|row| buffer.get(table, row).is_none());
-        }
-        let keys = Vec::from_iter(rows.iter().map(|row| generation.key(row)));
-        let stored = buffers.db().contains_each(family(table), &keys)?;
-        Ok(rows.into_iter().zip(stored).filter_map(|(row, is_stored)| (!is_stored).then_some(row)).collect())
-    }
 }
 
 /// A scan over a span of a machine's table.
