@@ -83,3 +83,34 @@ JSValue new_like(JSContext *context, JSValue model, JSValue *values) {
 }
 
 JSValue *time_of(JSValue date) { return &JS_VALUE_GET_OBJ(date)->u.object_data; }
+
+JSValue new_map(JSContext *context) {
+    JSValue map = js_map_constructor(context, JS_UNDEFINED, 0, NULL, 0);
+    if (JS_IsException(map)) abort();
+    return map;
+}
+
+bool add_entry(JSContext *context, JSValue map, JSValue key, JSValue value) {
+    uint32_t before = entry_count(map);
+    JSValue result = js_map_set(context, map, 2, (JSValue[]){key, value}, 0);
+    if (JS_IsException(result)) abort();
+    JS_FreeValue(context, result);
+    JS_FreeValue(context, key);
+    JS_FreeValue(context, value);
+    return entry_count(map) > before;
+}
+
+uint32_t entry_count(JSValue map) { return JS_VALUE_GET_OBJ(map)->u.map_state->record_count; }
+
+void next_entry(JSValue map, void **position, JSValue *key, JSValue *value) {
+    struct list_head *link = *position ? *position : &JS_VALUE_GET_OBJ(map)->u.map_state->records;
+    JSMapRecord *record;
+    // An iterator keeps a deleted entry in the list.
+    do {
+        link = link->next;
+        record = list_entry(link, JSMapRecord, link);
+    } while (record->empty);
+    *position = link;
+    *key = record->key;
+    *value = record->value;
+}

@@ -32,3 +32,11 @@ JSAtom property_at(JSValue object, int at, JSValue *value);
 JSValue new_like(JSContext *context, JSValue model, JSValue *values);
 // The milliseconds of a date, as a number.
 JSValue *time_of(JSValue date);
+// Returns an empty `Map`.
+JSValue new_map(JSContext *context);
+// Moves an entry into a map. Returns false if the map had its key.
+bool add_entry(JSContext *context, JSValue map, JSValue key, JSValue value);
+// Returns the number of a map's entries.
+uint32_t entry_count(JSValue map);
+// Borrows the entry after `*position`, which begins as NULL. There must be one.
+void next_entry(JSValue map, void **position, JSValue *key, JSValue *value);

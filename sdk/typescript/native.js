@@ -14,9 +14,11 @@ import { fromBinary, fromUtf8, textToBinary, toBinary } from "./json.js";
  */
 
 /**
- * `readRow` also takes defaults and former names. The key of a record is that of its fields, for an index.
+ * `readRow` also takes defaults and former names, and `writeRow` keeps the order of maps.
+ * The key of a record is that of its fields, for an index.
  * `writeAnswer` returns text or an array, and `writeText` the UTF-8 of a string.
- * @typedef {"read" | "readRow" | "readKey" | "write" | "writeAnswer" | "writeKey" | "writeText"} Operation
+ * @typedef {"read" | "readRow" | "readKey" | "write" | "writeRow" | "writeAnswer" | "writeKey" |
+ *   "writeText"} Operation
  */
 
 /** @typedef {object | undefined} Plan A type as the engine knows it. */
@@ -31,7 +33,7 @@ import { fromBinary, fromUtf8, textToBinary, toBinary } from "./json.js";
  */
 
 /** @type {Native | undefined} */
-const native = Reflect.get(globalThis, Symbol.for("statehouse.codec.1"));
+const native = Reflect.get(globalThis, Symbol.for("statehouse.codec.2"));
 
 /**
  * Returns a function that does the same as `general`: it converts its first argument to or from bytes that begin

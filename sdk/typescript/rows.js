@@ -74,7 +74,7 @@ export class Rows {
     /** The encoders of a tuple key's members. */
     this.partEncoders = keys.children.map((type, at) => this.keyEncoder(type, "", `key[${at}]`));
     this.decodeKey = accelerate("readKey", planOf(keys), this.prefix, this.#decodeKey.bind(this));
-    this.encode = accelerate("write", planOf(values), this.tag, this.#encode.bind(this));
+    this.encode = accelerate("writeRow", planOf(values), this.tag, this.#encode.bind(this));
     /** @type {(row: Bytes, key: string) => any} */
     this.decode = accelerate("readRow", planOf(values), this.tag, this.#decode.bind(this));
     this.writes = writeCounters.get(storedName) ?? { count: 0 };

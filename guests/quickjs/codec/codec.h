@@ -23,6 +23,7 @@ typedef enum {
     BOOL,
     INTEGER,
     FLOAT,
+    FLOAT32,
     STRING,
     BASE64,
     TIMESTAMP,
@@ -31,6 +32,7 @@ typedef enum {
     UUID,
     OPTION,
     LIST,
+    MAP,
     TUPLE,
     RECORD,
     ENUM,
@@ -40,7 +42,7 @@ typedef enum {
 
 typedef struct Plan Plan;
 
-// A field, a case, or the type inside an option, a list or a tuple.
+// A field, a case, or the type inside an option, a list, a map or a tuple.
 typedef struct {
     const Plan *plan;
     // The object that owns `plan`.
@@ -69,7 +71,7 @@ struct Plan {
 
 typedef struct {
     const uint8_t *at, *end;
-    // Whether defaults and former names apply.
+    // Whether defaults and former names apply, and maps keep their order.
     bool is_row;
 } Input;
 
@@ -80,7 +82,7 @@ typedef struct {
 
 // Objects for `new_like` and `property_count`, and the names of their properties.
 typedef struct {
-    JSValue object, bare_case, full_case, date;
+    JSValue object, bare_case, full_case, date, map;
     JSAtom tag, value, text, microseconds;
 } Models;
 
@@ -118,7 +120,19 @@ JSValue new_decimal(const Plan *plan, Bytes text);
 int hex_value(uint8_t digit);
 bool parse_uuid(Bytes text, uint8_t bytes[16]);
 
+// floats.c
+bool rounded_float_of(const Plan *plan, JSValue value, double *number);
+JSValue read_float(const Plan *plan, Input *input);
+bool put_float(const Plan *plan, JSValue value);
+
+// maps.c
+extern bool is_writing_row;
+JSValue read_map(const Plan *plan, Input *input);
+bool put_map(const Plan *plan, JSValue map);
+
 // read.c, write.c and keys.c
+JSValue read_integer(const Plan *plan, Input *input, bool is_quoted);
+bool put_integer(const Plan *plan, JSValue value, bool is_quoted);
 JSValue read_value(const Plan *plan, Input *input);
 JSValue decline(JSValue *values, uint32_t count);
 JSValue new_array(JSValue *values, uint32_t count);
@@ -139,6 +153,11 @@ static inline void put_byte(uint8_t byte) {
 
 static inline void put_bytes(const void *bytes, size_t length) {
     if (length > 0) buffer.at = (uint8_t *)memcpy(reserve(length), bytes, length) + length;
+}
+
+static inline bool put_word(const char *word) {
+    put_bytes(word, strlen(word));
+    return true;
 }
 
 static inline Bytes buffered(void) { return (Bytes){buffer.start, buffer.at - buffer.start}; }

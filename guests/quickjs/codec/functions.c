@@ -7,7 +7,7 @@
 #define SHORT_ANSWER_BYTES_MAX 64
 
 // Projects keep their copies of the library, so a change of these functions needs a new name.
-static const char GLOBAL_SYMBOL[] = "statehouse.codec.1";
+static const char GLOBAL_SYMBOL[] = "statehouse.codec.2";
 
 // Borrows bytes in either form.
 bool any_bytes_of(JSValue value, Bytes *bytes) {
@@ -17,10 +17,10 @@ bool any_bytes_of(JSValue value, Bytes *bytes) {
     return true;
 }
 
-typedef enum { READ, READ_ROW, READ_KEY, WRITE, WRITE_ANSWER, WRITE_KEY, WRITE_TEXT } Operation;
+typedef enum { READ, READ_ROW, READ_KEY, WRITE, WRITE_ROW, WRITE_ANSWER, WRITE_KEY, WRITE_TEXT } Operation;
 
-static const char *const OPERATIONS[] = {"read",        "readRow",  "readKey",  "write",
-                                         "writeAnswer", "writeKey", "writeText"};
+static const char *const OPERATIONS[] = {"read",     "readRow",     "readKey",  "write",
+                                         "writeRow", "writeAnswer", "writeKey", "writeText"};
 
 // Returns the value after the prefix.
 static JSValue read_any(Operation operation, const Plan *plan, Bytes prefix, JSValue source) {
@@ -41,6 +41,7 @@ static bool is_short_ascii(Bytes bytes) {
 // Returns the prefix and the value's bytes.
 static JSValue write_any(Operation operation, const Plan *plan, Bytes prefix, JSValue value) {
     put_bytes(prefix.ptr, prefix.len);
+    is_writing_row = operation == WRITE_ROW;
     bool is_written = operation == WRITE_KEY    ? put_key(plan, value)
                       : operation == WRITE_TEXT ? put_text(value, UNESCAPED)
                                                 : put_value(plan, value);

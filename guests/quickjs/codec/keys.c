@@ -94,7 +94,8 @@ bool put_key(const Plan *plan, JSValue value) {
     case ENUM:
         return (member = member_by_tag(plan, value)) && put_delimited(member->name);
     case FLOAT:
-        return float_of(value, &number) && put_ordered_float(number);
+    case FLOAT32:
+        return rounded_float_of(plan, value, &number) && put_ordered_float(number);
     case TIMESTAMP:
         return timestamp_of(value, &time) && put_big_endian(time ^ TOP_BIT);
     case DATE:

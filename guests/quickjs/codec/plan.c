@@ -15,6 +15,7 @@ static const struct {
     {"bytes", BASE64},  {"date", DATE},     {"uuid", UUID},     {"timestamp", TIMESTAMP},
     {"option", OPTION}, {"list", LIST},     {"tuple", TUPLE},   {"decimal", DECIMAL},
     {"record", RECORD}, {"variant", CASES}, {"result", RESULT}, {"enum", ENUM},
+    {"f32", FLOAT32},   {"map", MAP},
 };
 
 Models models;
@@ -52,6 +53,7 @@ void prepare_plans(void) {
     models.full_case = with_property(JS_NewObject(js), models.tag, JS_PROP_C_W_E);
     with_property(models.full_case, models.value, JS_PROP_C_W_E);
     models.date = JS_NewDate(js, 0);
+    models.map = new_map(js);
 }
 
 const Plan *plan_of(JSValue owner) {
@@ -132,6 +134,7 @@ JSValue new_plan(JSContext *, JSValue, int, JSValue *arguments) {
     }
     bool is_handled = plan->kind != UNHANDLED;
     if (plan->kind == OPTION || plan->kind == LIST) is_handled = count == 1;
+    if (plan->kind == MAP) is_handled = count == 2;
     if (plan->kind == RECORD || plan->kind == TUPLE) is_handled = count <= FIELDS_MAX;
     for (uint32_t at = 0; is_handled && at < count; at++) is_handled = add_member(plan, rows[at]);
     if (is_handled) return owner;

@@ -1,7 +1,6 @@
 // Reads canonical JSON.
 
 #include "codec.h"
-#include "dtoa.h"
 
 // Frees the parts of a value that is declined.
 JSValue decline(JSValue *values, uint32_t count) {
@@ -16,12 +15,6 @@ JSValue new_array(JSValue *values, uint32_t count) {
     return array;
 }
 
-static bool skip_digits(Input *input) {
-    const uint8_t *start = input->at;
-    while (input->at < input->end && is_digit(*input->at)) input->at++;
-    return input->at > start;
-}
-
 // Skips a name in quotes if it comes next.
 static inline bool skip_name(Input *input, Bytes name) {
     Input rest = *input;
@@ -30,8 +23,8 @@ static inline bool skip_name(Input *input, Bytes name) {
     return true;
 }
 
-static JSValue read_integer(const Plan *plan, Input *input) {
-    bool is_quoted = plan->is_big && skip(input, '"');
+// If the integer `is_quoted`, the input is after the opening quote.
+JSValue read_integer(const Plan *plan, Input *input, bool is_quoted) {
     Integer integer = {0, skip(input, '-')};
     const uint8_t *start = input->at, *at = start;
     for (; at < input->end && is_digit(*at); at++) {
@@ -41,19 +34,6 @@ static JSValue read_integer(const Plan *plan, Input *input) {
     if (at == start || (*start == '0' && (at > start + 1 || integer.is_negative))) return DECLINED;
     input->at = at;
     return is_quoted && !skip(input, '"') ? DECLINED : new_integer(plan, integer);
-}
-
-static JSValue read_float(Input *input) {
-    const uint8_t *start = input->at;
-    skip(input, '-');
-    if (!(skip(input, '0') || skip_digits(input))) return DECLINED;
-    if (skip(input, '.') && !skip_digits(input)) return DECLINED;
-    if (skip(input, 'e') && !((skip(input, '+') || skip(input, '-')) && skip_digits(input))) return DECLINED;
-    char text[32] = {0};
-    if ((size_t)(input->at - start) >= sizeof text) return DECLINED;
-    JSATODTempMem scratch;
-    double number = js_atod(memcpy(text, start, input->at - start), NULL, 10, 0, &scratch);
-    return isfinite(number) ? JS_NewNumber(js, number) : DECLINED;
 }
 
 // Reads a value whose JSON is a string without escapes.
@@ -150,9 +130,10 @@ JSValue read_value(const Plan *plan, Input *input) {
     case BOOL:
         return skip_bytes(input, "true", 4) ? JS_TRUE : skip_bytes(input, "false", 5) ? JS_FALSE : DECLINED;
     case INTEGER:
-        return read_integer(plan, input);
+        return read_integer(plan, input, plan->is_big && skip(input, '"'));
     case FLOAT:
-        return read_float(input);
+    case FLOAT32:
+        return read_float(plan, input);
     case STRING:
         return skip(input, '"') ? read_text(input, AS_JSON) : DECLINED;
     case OPTION:
@@ -160,6 +141,8 @@ JSValue read_value(const Plan *plan, Input *input) {
     case LIST:
     case TUPLE:
         return read_array(plan, input);
+    case MAP:
+        return read_map(plan, input);
     case RECORD:
         return read_record(plan, input);
     case ENUM:

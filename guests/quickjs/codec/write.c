@@ -1,12 +1,6 @@
 // Writes canonical JSON.
 
 #include "codec.h"
-#include "dtoa.h"
-
-static inline bool put_word(const char *word) {
-    put_bytes(word, strlen(word));
-    return true;
-}
 
 // Writes a separator, a name in quotes, and a colon.
 static inline void put_label(uint8_t separator, Bytes name) {
@@ -17,23 +11,13 @@ static inline void put_label(uint8_t separator, Bytes name) {
     buffer.at = (uint8_t *)memcpy(to + 2 + name.len, "\":", 2) + 2;
 }
 
-static bool put_integer(const Plan *plan, JSValue value) {
+bool put_integer(const Plan *plan, JSValue value, bool is_quoted) {
     Integer integer;
     if (!integer_of(plan, value, &integer)) return false;
-    if (plan->is_big) put_byte('"');
+    if (is_quoted) put_byte('"');
     if (integer.is_negative) put_byte('-');
     put_digits(integer.magnitude, 1);
-    if (plan->is_big) put_byte('"');
-    return true;
-}
-
-static bool put_float(JSValue value) {
-    double number;
-    if (!float_of(value, &number) || !isfinite(number)) return false;
-    if (number == 0 && signbit(number)) return put_word("-0.0");
-    JSDTOATempMem scratch;
-    char *to = (char *)reserve(js_dtoa_max_len(number, 10, 0, JS_DTOA_FORMAT_FREE) + 1);
-    buffer.at += js_dtoa(to, number, 10, 0, JS_DTOA_FORMAT_FREE, &scratch);
+    if (is_quoted) put_byte('"');
     return true;
 }
 
@@ -139,14 +123,17 @@ bool put_value(const Plan *plan, JSValue value) {
     case BOOL:
         return JS_IsBool(value) && (JS_VALUE_GET_BOOL(value) ? put_word("true") : put_word("false"));
     case INTEGER:
-        return put_integer(plan, value);
+        return put_integer(plan, value, plan->is_big);
     case FLOAT:
-        return put_float(value);
+    case FLOAT32:
+        return put_float(plan, value);
     case OPTION:
         return is_none(value) ? put_word("null") : put_value(plan->members[0].plan, value);
     case LIST:
     case TUPLE:
         return put_array(plan, value);
+    case MAP:
+        return put_map(plan, value);
     case RECORD:
         return put_record(plan, value);
     case CASES:

@@ -29,6 +29,7 @@ const ALPHABETS = [
   'aé"ĀЖ\u07ff\u0800\ud7ff\ue000\ufeff\uffff😀\u{10ffff}',
 ];
 const NAMES = ["a", "ab", "nickName", "tag", "value", "length", "HTTP"];
+const MAP_KEYS = ["0", "2", "10", "01", "-1", "4294967294", "4294967295", "__proto__", "\uffff", "😀", ""];
 const [FIRST_US, SPAN_US] = [-62_135_596_800_000_000n, 315_537_897_600_000_000n];
 
 function time() {
@@ -60,8 +61,17 @@ const SCALARS = {
       1e21,
       5e-324,
       Number.MAX_VALUE,
+      pick([Infinity, -Infinity]),
       below(1000),
       (below(2 ** 32) - 2 ** 31) * 10 ** (below(80) - 40),
+    ]),
+  f32: () =>
+    pick([
+      pick([0, -0, 1e-50, 3.4028234e38, Infinity]),
+      2 ** (below(277) - 149),
+      below(1000) / 100,
+      below(2 ** 24) * 2 ** (below(20) - 10),
+      (below(2 ** 32) - 2 ** 31) * 10 ** (below(80) - 54),
     ]),
   // The sum of long strings is a rope.
   string: () =>
@@ -97,6 +107,8 @@ function newType(depth) {
     record,
     record,
     () => t.list(except("u8")),
+    () => t.map(t.string, pick([inner, option])()),
+    () => t.map(pick([t.u8, t.s32, t.u32, t.u64, t.s64]), inner()),
     () => t.tuple(...several(1 + below(3), inner)),
     () => t.variant("v", members(orNone)),
     () => t.result(orNone(), orNone()),
@@ -146,6 +158,7 @@ const ODD = [
   (value) => Object.defineProperty({ ...value }, "ab", { get: () => value?.ab, enumerable: true }),
   (value) => {
     if (Array.isArray(value)) value.length++;
+    else if (value instanceof Map) for (const [key, each] of [...value]) value.set(Number(key), each);
     else if (value instanceof Date) value.setTime(value.getTime() + 1);
     else Reflect.deleteProperty(Object(value), "ab");
     return value;
@@ -158,6 +171,10 @@ function newValue(type, isOdd) {
   const inner = (each) => newValue(each, isOdd);
   if (kind === "_" || kind === "option") return children[0] && below(3) ? inner(children[0]) : undefined;
   if (kind in SCALARS) return SCALARS[kind]();
+  if (kind === "map") {
+    const key = () => (children[0] === t.string && below(2) ? pick(MAP_KEYS) : inner(children[0]));
+    return new Map(several(below(5), () => [key(), inner(children[1])]));
+  }
   if (kind === "tuple") return children.map(inner);
   if (kind === "list")
     return several(children[0].kind in SCALARS && below(40) === 0 ? 99 + below(4) : below(3), () =>
@@ -206,6 +223,7 @@ function damage(text) {
 function shown(value) {
   if (typeof value !== "object" || value === null)
     return `${typeof value} ${Object.is(value, -0) ? "-0" : escape(String(value))}`;
+  if (value instanceof Map) return `Map ${shown([...value])}`;
   if (value instanceof Date) return `Date ${value.getTime()} ${microsecondsOf(value)}`;
   return `${value.constructor.name} ${Object.isFrozen(value)} {${Object.entries(value).map(([key, each]) => `${key}: ${shown(each)}`)}}`;
 }
@@ -244,12 +262,16 @@ function compareType(type, check) {
   for (let round = 0; round < 12; round++) {
     const isPlain = round < 4;
     const value = newValue(type, !isPlain);
-    const json = native("write", value);
-    check("write", isPlain, json, () => textToBinary(encodeRow(type, value, "")));
-    for (const bytes of isPlain ? variants(json) : []) {
+    const [json, sorted] = [native("writeRow", value), native("write", value)];
+    check("writeRow", isPlain, json, () => textToBinary(encodeRow(type, value, "")));
+    check("write", isPlain, sorted, () => textToBinary(type.encode(value)));
+    for (const bytes of isPlain ? [sorted, ...variants(json)] : [json ?? ""]) {
       const isRow = below(2) === 0;
-      check("read", bytes === json, native(isRow ? "readRow" : "read", bytes), () =>
-        type.decode(textOf(bytes), isRow ? "row" : "strict"),
+      check(
+        "read",
+        isPlain && bytes === json && (isRow || json === sorted),
+        native(isRow ? "readRow" : "read", bytes),
+        () => type.decode(textOf(bytes), isRow ? "row" : "strict"),
       );
     }
     const answer = native("writeAnswer", value);

@@ -93,3 +93,8 @@ test("deep JSON and the legacy properties of RegExp fail by name", () => {
 test("the engine's codec agrees with the general one", () => {
   assert.match(query(`compare(${seed}, ${count})`), /^{"agreed":[1-9]\d*,"declined":[1-9]\d*}$/);
 });
+
+test("every power of two has the shortest digits", () => {
+  const powers = () => Array.from({ length: 2098 }, (_, at) => 2 ** (at - 1074)).join();
+  assert.deepEqual(query(`(${powers})()`).split(","), powers().split(","));
+});
