@@ -36,8 +36,9 @@ pub enum VersionCommand {
     /// Return a machine to its previous module, and with --state to the state before the upgrade
     #[command(after_help = "Without --state, nothing is lost: the previous module continues on the present \
             state, and receives no input. A second one goes further back, unless it has the same --index.\n\n\
-            --state discards all that the machine has done since its last upgrade. It first shows the loss, \
-            and asks. Sessions end, watches must start again, and the outbox is paused.\n\nExamples:\n  \
+            --state discards all that the machine has done since its state was kept: at the last upgrade, or \
+            at an earlier one that went wrong. It first shows the loss, and asks. Sessions end, watches must \
+            start again, and the outbox is paused.\n\nExamples:\n  \
             statehouse machine rollback bank\n  \
             statehouse machine rollback bank --state --dry-run --limit 1000\n  \
             statehouse machine rollback bank --state --yes --index 812")]
@@ -56,7 +57,7 @@ pub enum VersionCommand {
 pub struct RollbackOptions {
     /// Name of the machine
     name: String,
-    /// Also return to the state before the last upgrade
+    /// Also return to the state that is kept from before an upgrade
     #[arg(long)]
     state: bool,
     /// Return to the previous code even if it loses or hides rows, values, timers or replies
@@ -332,6 +333,13 @@ fn preview_lines(
             time(kept.time_ms)
         ));
         lines.push(format!("lost      the upgrade and {} so far", counted(kept.commands, "command")));
+        if kept.index != preview.versions.last_index {
+            lines.push(format!(
+                "          also the later upgrades or rollbacks, up to index {}: see `statehouse machine \
+                 history {name}`",
+                preview.versions.last_index
+            ));
+        }
         match &preview.lost_keys {
             Some(lost) => lines.extend(key_lines(lost, preview.keys_withheld, description)),
             None => lines.push("keys      none to list: the machine keeps its state in its memory".into()),

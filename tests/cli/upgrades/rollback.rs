@@ -96,6 +96,7 @@ fn the_kept_state_outlasts_a_repeated_upgrade_and_the_upgrade_after_a_rollback()
 
     run(&node, "machine rollback t").ok();
     assert_has(&run(&node, &upgrade).stderr, &["before the earlier upgrade"]);
+    assert_has(run(&node, "machine rollback t --state --dry-run").ok(), &["also the later upgrades"]);
     run(&node, "machine rollback t --state --yes").ok();
     assert_eq!(run(&node, "call t email account=ann").ok(), "a@b");
 
