@@ -70,9 +70,11 @@ class Upkeep:
         for index in self.indexes:
             entries.append(entry := index.head_of(value) + key)
             if len(entry) > KEY_BYTES_MAX:
+                is_key_long = 2 * len(key) > len(entry)
+                remedy = "the row's key" if is_key_long else "the fields, or index a hash of them"
                 raise MismatchError(
                     f"an entry in {index} has {len(entry)} bytes, and the limit is {KEY_BYTES_MAX}: "
-                    "shorten the fields, or index a hash of them"
+                    f"shorten {remedy}"
                 )
         return entries
 

@@ -216,3 +216,11 @@ def test_an_operator_keeps_the_order_of_dicts_and_runs_no_initializer(load: Load
     host.apply(put)
     assert host.call(module.waiting) == [9, 1, 10]
     assert host.query(b'{"$get":{"table":"queues","keys":[true,false]}}') == b'[{"ok":%b},null]' % value
+
+
+def test_an_entry_that_is_too_long_names_its_long_part(load: Load) -> None:
+    host = Host(load(USERS.format(options=OPTIONS).replace("key=U8", "key=str")))
+    with pytest.raises(CrashError, match="shorten the row's key"):
+        run(host, "users['k' * 70_000] = User(None, 'a', 1)")
+    with pytest.raises(CrashError, match="shorten the fields"):
+        run(host, "users['k'] = User(None, 'a' * 70_000, 1)")
