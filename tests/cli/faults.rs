@@ -271,15 +271,12 @@ fn a_data_directory_of_a_newer_format_is_left_alone() {
 
 /// Starts a node with a machine `attacker` whose guest may loop for minutes, and a client whose command makes
 /// it loop.
-fn looping(directory: &Path, stop_wait_ms: u32) -> (Node, std::thread::JoinHandle<Done>) {
+fn looping(directory: &Path, stop_wait_ms: u32, fuel: u64) -> (Node, std::thread::JoinHandle<Done>) {
     let text = format!(
-        "[limits]\nstop_wait_ms = {stop_wait_ms}\n[guests]\ninput_fuel = 1_000_000_000_000\nquery_fuel = \
-         1_000_000"
+        "[limits]\nstop_wait_ms = {stop_wait_ms}\n[guests]\ninput_fuel = {fuel}\nquery_fuel = 1_000_000"
     );
     let node = Node::serve(&directory.join("data"), &["--config", &write_file(directory, "s.toml", text)]);
     let node = node.with_machine("attacker", &write_file(directory, "attacker.wasm", attacker()));
-    // Compiled now, because the compiler would give way to the loop.
-    node.run(["module", "push", &component("notes")]).ok();
     let mut apply = node.command(["apply", "attacker", "loop"]);
     let client = std::thread::spawn(move || run_with(&mut apply, b""));
     SOON.until("the command arrives", || node.page("/metrics").1.contains("statehouse_commands_total 1\n"));
@@ -289,7 +286,8 @@ fn looping(directory: &Path, stop_wait_ms: u32) -> (Node, std::thread::JoinHandl
 #[test]
 fn a_stopping_node_does_not_wait_for_a_guest_longer_than_configured() {
     let directory = directory();
-    let (node, client) = looping(directory.path(), 700);
+    // Fuel for several seconds, which the next start burns again.
+    let (node, client) = looping(directory.path(), 700, 300_000_000_000);
     let begun = Instant::now();
     node.signal(Signal::TERM);
     let (code, stderr) = node.end();
@@ -305,17 +303,17 @@ fn a_stopping_node_does_not_wait_for_a_guest_longer_than_configured() {
     let node = Node::serve(&directory.path().join("data"), &[]);
     let shown = node.run(["machine", "show", "attacker"]);
     let engine = node.run(["--json", "status"]).json()["engine"].clone();
-    assert!(shown.ok().contains("1000000000000 for each input"), "{shown:?}");
+    assert!(shown.ok().contains("300000000000 for each input"), "{shown:?}");
     assert!(shown.ok().contains(engine.as_str().expect("text")), "{shown:?}");
     let shown = node.run(["--json", "machine", "show", "attacker"]).json();
-    assert!(shown["input_fuel"] == 1_000_000_000_000_u64 && shown["engine"] == engine, "{shown}");
+    assert!(shown["input_fuel"] == 300_000_000_000_u64 && shown["engine"] == engine, "{shown}");
     node.run(["machine", "create", "n", "--module", &component("notes")]).ok();
 }
 
 #[test]
 fn a_second_signal_ends_the_node_at_once() {
     let directory = directory();
-    let (node, client) = looping(directory.path(), 600_000);
+    let (node, client) = looping(directory.path(), 600_000, 1_000_000_000_000);
     node.signal(Signal::TERM);
     let query = ["query", "attacker", "x", "--consistency", "local", "--timeout", "5s"];
     SOON.until("the node has begun to stop", || node.run(query).code != 0);
