@@ -121,6 +121,9 @@ pub(super) fn leases_options(state: &Options, sizes: DbOptions) -> Options {
     // The rows consist mostly of hashes, and are rewritten several times on their way to the last level.
     options.set_compression_type(DBCompressionType::None);
     options.set_bottommost_compression_type(DBCompressionType::Lz4);
+    // Hashes overlap every file, so each compaction of a few flushes rewrites the whole first level.
+    options.set_max_bytes_for_level_base(64 << 20);
+    options.set_max_bytes_for_level_multiplier(6.0);
     options.set_block_based_table_factory(&blocks);
     options
 }
