@@ -20,7 +20,7 @@ use super::batch::{Act, AppliedState, Batch, Create, Operation, SequenceInfo, Up
 use super::chain;
 use super::guest::{Ending, Guest, Input, Instance};
 use super::idempotency::rows::OpenEntry;
-use super::input_records::{Cost, InputRun};
+use super::input_records::{self, Cost, InputRun};
 use super::lease::LeaseCounts;
 use super::outbox::DeferredWork;
 use super::outcome::{Context, HostCode, Outcome, OutcomeAt};
@@ -292,6 +292,7 @@ impl<'a> BatchRun<'a> {
         self.call_state().set_rules(version, is_resident);
         self.call_state().read_owners()?;
         self.call_state().expect_inputs(batch.operations.len());
+        input_records::expect_inputs(batch.operations.len());
         for operations in batch.operations.chunks(PREFETCHED_OPERATIONS) {
             self.prefetch(operations);
             for operation in operations {

@@ -368,8 +368,19 @@ impl Batch {
     /// Decodes a committed entry. A failure means corruption: the log has verified the entry's checksum
     /// before.
     pub fn read(bytes: Bytes) -> Result<Batch, Fault> {
-        Batch::decode(bytes).map_err(|e| Fault::new(format!("cannot decode a committed batch: {e}")))
+        let damaged = |e| Fault::new(format!("cannot decode a committed batch: {e}"));
+        let count = BatchOutline::decode(&*bytes).map_err(damaged)?.operations.len();
+        let mut batch = Batch { operations: Vec::with_capacity(count), ..Batch::default() };
+        batch.merge(bytes).map_err(damaged)?;
+        Ok(batch)
     }
+}
+
+/// Counts the operations of an encoded [`Batch`]. They are large, and a growing list would copy them.
+#[derive(Message)]
+struct BatchOutline {
+    #[prost(message, repeated, tag = "2")]
+    operations: Vec<()>,
 }
 
 impl Operation {
@@ -658,6 +669,16 @@ mod tests {
     use prost::encoding::{WireType, encode_key};
 
     use super::*;
+
+    #[test]
+    fn a_batch_is_read_into_a_list_of_its_exact_size() {
+        let operations = vec![Operation::command("pay".into()); 5];
+        let batch = Batch { time_ms: 7, operations, begins_term: true, version: 9 };
+        let encoded = Bytes::from(batch.encode_to_vec());
+        let read = Batch::read(encoded.clone()).unwrap();
+        assert_eq!((read.operations.capacity(), read), (5, batch));
+        assert!(Batch::read(encoded.slice(..6)).is_err());
+    }
 
     /// Takes the tags from the source, because a list in this test could be forgotten as well.
     #[test]

@@ -279,6 +279,9 @@ impl CallState {
     /// A hint that the batch has about this many inputs.
     pub(super) fn expect_inputs(&mut self, inputs: usize) {
         self.0.events.expect_inputs(inputs);
+        if !self.0.is_resident {
+            self.0.overlay.reserve(Table::Store, 2 * inputs);
+        }
     }
 
     /// Begins an input: sets the savepoint for a rollback, and resets the use of limits.

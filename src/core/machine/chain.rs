@@ -12,7 +12,9 @@ use crate::id::StateHash;
 /// The hash after a batch. `applied_state` is the one after it, but still with the hash from before it.
 pub fn next(applied_state: &AppliedState, outcomes: &[OutcomeAt], writes: &[Write]) -> StateHash {
     let size: usize = writes.iter().map(|w| 16 + w.key.len() + w.value.as_ref().map_or(0, |v| v.len())).sum();
-    let mut text = Text(Vec::with_capacity(128 + size + 32 * outcomes.len()));
+    let answer_bytes = |it: &OutcomeAt| if let Outcome::Ok(answer) = &it.outcome { answer.len() } else { 0 };
+    let size = size + outcomes.iter().map(|it| 32 + answer_bytes(it)).sum::<usize>();
+    let mut text = Text(Vec::with_capacity(256 + size));
     text.0.extend_from_slice(&applied_state.hash.0);
     let AppliedState { index, time, revision, term_began, history_first, event_bytes, .. } = *applied_state;
     let LeaseCounts { last, live, sessions } = applied_state.leases;

@@ -129,6 +129,15 @@ impl InputRecords {
     }
 }
 
+/// Makes room for the records of about this many inputs, if this thread records them.
+pub(super) fn expect_inputs(inputs: usize) {
+    RECORDING.with_borrow_mut(|recording| {
+        if let Some((InputRecords { records, .. }, _)) = recording {
+            records.reserve(inputs.saturating_sub(records.len()));
+        }
+    });
+}
+
 /// An input that is being recorded.
 pub(super) struct InputRun {
     offset: u32,

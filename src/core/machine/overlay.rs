@@ -56,6 +56,11 @@ impl Overlay {
         }
     }
 
+    /// Makes room for this many more rows of a table.
+    pub(super) fn reserve(&mut self, table: Table, rows: usize) {
+        self.rows[table as usize].reserve(rows);
+    }
+
     /// Passes a hint on to the base: see [`View::prefetch`].
     pub(super) fn prefetch(&self, table: Table, keys: &[Vec<u8>]) {
         self.base.prefetch(table, keys);

@@ -1,11 +1,13 @@
 //! Keys of rows that are quick to compare.
 
+use std::cmp::Ordering;
+
 /// The first words of a key usually have the name of a table and most of the row's own key.
 const HEAD_WORDS: usize = 3;
 
 /// A key with a copy of its first bytes as numbers. It has the order of its bytes, but most comparisons
 /// neither follow a pointer nor call `memcmp`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug)]
 pub struct SortKey<B> {
     head: [u64; HEAD_WORDS],
     pub bytes: B,
@@ -17,6 +19,31 @@ impl<B: AsRef<[u8]>> SortKey<B> {
         SortKey { head, bytes }
     }
 }
+
+impl<B: AsRef<[u8]>> Ord for SortKey<B> {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.head.cmp(&other.head).then_with(|| {
+            let (own, other) = (self.bytes.as_ref(), other.bytes.as_ref());
+            let is_prefix = own.len().min(other.len()) <= 8 * HEAD_WORDS;
+            if is_prefix { own.len().cmp(&other.len()) } else { own.cmp(other) }
+        })
+    }
+}
+
+impl<B: AsRef<[u8]>> PartialOrd for SortKey<B> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl<B: AsRef<[u8]>> PartialEq for SortKey<B> {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl<B: AsRef<[u8]>> Eq for SortKey<B> {}
 
 /// The first eight bytes, padded with zeros.
 #[inline]

@@ -23,8 +23,8 @@ impl Interface {
     /// `None` if the bytes are no valid call. Machines store the result, so the form must stay as it is.
     pub fn fingerprint(&self, command: &[u8]) -> Option<blake3::Hash> {
         let input = Scanner::new(std::str::from_utf8(command).ok()?);
-        let mut encoder =
-            Encoder { input, output: String::new(), is_for_fingerprint: true, default_bytes_left: 0 };
+        let output = String::with_capacity(command.len());
+        let mut encoder = Encoder { input, output, is_for_fingerprint: true, default_bytes_left: 0 };
         encoder.input.peek().filter(|first| *first == b'{')?;
         let name = encoder.next_key(0).ok()??;
         let function = self.commands.iter().find(|function| function.name == name)?;

@@ -14,6 +14,7 @@ use crate::proto::v1;
 use crate::trace::{self, TraceContext};
 
 /// Checks the caller's rights and limits, and sends a command.
+#[inline(never)] // See `in_flight::boxed`.
 pub(super) async fn apply(
     (node, caller): (Node, Caller),
     machine: Result<Arc<str>, Error>,
@@ -80,6 +81,7 @@ pub(super) fn trace_of(headers: &http::HeaderMap) -> Option<TraceContext> {
     headers.get(trace::HEADER)?.to_str().ok()?.parse().ok()
 }
 
+#[inline(never)] // See `in_flight::boxed`.
 pub(super) async fn query(
     (node, caller): (Node, Caller),
     machine: Result<Arc<str>, Error>,

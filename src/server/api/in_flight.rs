@@ -40,11 +40,18 @@ pub(super) fn cutoff(context: &ServiceContext, client: Option<&ClientInfo>) -> C
     })
 }
 
+/// Allocates first, so that an async function with `#[inline(never)]` builds its future in place. `Box::pin`
+/// would copy all of it, although only the arguments have values yet.
+#[inline]
+pub(super) fn boxed<F: Future>(future: impl FnOnce() -> F) -> Pin<Box<F>> {
+    Box::into_pin(Box::write(Box::new_uninit(), future()))
+}
+
 /// The size of a request in flight, and its future.
 type Running<F> = Join<Ready<usize>, F>;
 
 /// The answers of one stream. `begin` returns a request's size in bytes and its future. A large future
-/// should be boxed at once: each wrapper around it would copy it.
+/// should be [`boxed`] at once: each wrapper around it would copy it.
 pub struct InFlight<S, B, F: Future> {
     /// None when no more requests will come.
     requests: Option<S>,

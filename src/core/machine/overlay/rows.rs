@@ -40,6 +40,10 @@ impl WrittenRows {
         self.rows.len()
     }
 
+    pub fn reserve(&mut self, rows: usize) {
+        self.rows.reserve(rows);
+    }
+
     pub fn get(&self, key: &[u8]) -> Option<&Row> {
         self.rows.get(key)
     }

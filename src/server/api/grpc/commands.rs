@@ -10,7 +10,7 @@ use tonic::{Code, Request, Response, Streaming};
 use crate::api::audit::{StreamEntries, code_of_result};
 use crate::api::auth::Caller;
 use crate::api::commands::{apply, query, trace_of};
-use crate::api::in_flight::{InFlight, StreamLimits, cutoff};
+use crate::api::in_flight::{InFlight, StreamLimits, boxed, cutoff};
 use crate::api::{GrpcResult, ServiceContext, refused};
 use crate::error::Error;
 use crate::messages::{Applied, QueryResponse};
@@ -100,7 +100,7 @@ impl Commands for CommandsService {
             let leader_of = machine.as_ref().ok().filter(|_| name_leader).cloned();
             let ordered_in = machine.as_ref().ok().filter(|_| is_ordered).cloned();
             let client = (caller.through(&node), caller.clone());
-            let applying = Box::pin(apply(client, machine, command, numbered, idempotency_key, trace));
+            let applying = boxed(|| apply(client, machine, command, numbered, idempotency_key, trace));
             let applying = order.follow(ordered_in, applying);
             (bytes, entries.follow(applying, code_of_result).map(move |applied| (id, applied, leader_of)))
         };
@@ -137,7 +137,7 @@ impl Commands for CommandsService {
             let machine = addressee.follow(&asked.machine);
             let client = (caller.through(&node), caller.clone());
             let asking =
-                Box::pin(query(client, machine, asked.request, consistency, request_bytes_max, None));
+                boxed(|| query(client, machine, asked.request, consistency, request_bytes_max, None));
             (bytes, entries.follow(asking, code_of_result).map(move |answer| (request.id, answer)))
         };
         let cutoff = cutoff(&self.0, requests.extensions().get());
