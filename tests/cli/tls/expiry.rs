@@ -35,7 +35,14 @@ async fn an_expired_certificate_ends_its_streams_and_a_renewed_one_loses_no_comm
     bob.status().await.unwrap();
     authority.issue("bob", &[]);
 
-    let add = async |amount| number(&bob.apply("sum", amount).await.unwrap().outcome);
+    let add = async |amount: &'static str| {
+        let applied = match bob.apply("sum", amount).await {
+            // `apply` tries a node once, and may meet the closing connection. The sum checks this claim.
+            Err(why) if why.to_string().contains("did not process") => bob.apply("sum", amount).await,
+            applied => applied,
+        };
+        number(&applied.unwrap().outcome)
+    };
     let (begun, mut sum) = (Instant::now(), 0);
     while events.process.0.try_wait().unwrap().is_none() {
         assert!(begun.elapsed() < TIMEOUT, "the event stream outlives its certificate");
