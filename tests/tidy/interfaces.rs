@@ -50,15 +50,23 @@ fn exports(wit: &[String]) -> Vec<String> {
     found
 }
 
+/// Lists the files at or below a path, in order.
+fn files_below(path: PathBuf) -> Vec<PathBuf> {
+    if path.is_file() {
+        return vec![path];
+    }
+    let entries = fs::read_dir(path).expect("a directory of the project");
+    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("it can be listed").path()).collect();
+    paths.sort();
+    paths.into_iter().flat_map(files_below).collect()
+}
+
 #[test]
 fn the_protocol_has_everything_of_former_releases() {
     let project = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut present = Vec::new();
-    for directory in ["proto/statehouse/v1", "wit"] {
-        let entries = fs::read_dir(project.join(directory)).expect("a directory of the project");
-        let mut files: Vec<PathBuf> = entries.map(|entry| entry.expect("it can be listed").path()).collect();
-        files.sort();
-        for file in files {
+    for directory in ["proto/statehouse", "wit"] {
+        for file in files_below(project.join(directory)) {
             let declared = declarations(&fs::read_to_string(&file).expect("a readable file"));
             let name = file.file_name().expect("files have names").display();
             present.extend(declared.iter().chain(&exports(&declared)).map(|item| format!("{name}: {item}")));
