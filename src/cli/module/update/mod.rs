@@ -149,6 +149,8 @@ struct LibraryCopy<'a> {
     current: BTreeMap<&'a str, &'a str>,
     /// The digests that each path has had in releases.
     released: BTreeMap<&'a str, Vec<&'a str>>,
+    /// The paths of the releases up to 0.3.0, the first with typed libraries.
+    early_paths: BTreeSet<&'a str>,
     /// The project's spelling of [`GO_IMPORT`].
     go_import: String,
 }
@@ -175,16 +177,20 @@ impl<'a> LibraryCopy<'a> {
         let mut current = BTreeMap::from_iter(sdk.project());
         current.retain(|path, _| is_included(path));
         let mut released: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        let mut early_paths = BTreeSet::new();
         for line in RELEASED.lines() {
-            if let [_, of_language, path, digest] = line.split(' ').collect::<Vec<_>>()[..]
+            if let [release, of_language, path, digest] = line.split(' ').collect::<Vec<_>>()[..]
                 && of_language == language
                 && is_included(path)
             {
                 released.entry(path).or_default().push(digest);
+                if matches!(release, "0.1" | "0.2.0" | "0.3.0") {
+                    early_paths.insert(path);
+                }
             }
         }
         let go_import = if sdk == Sdk::Go { go_import(directory)? } else { GO_IMPORT.to_owned() };
-        Ok(Some(LibraryCopy { directory, folder, current, released, go_import }))
+        Ok(Some(LibraryCopy { directory, folder, current, released, early_paths, go_import }))
     }
 
     /// Whether the project has the library itself from elsewhere, such as a package.
@@ -256,12 +262,12 @@ impl<'a> LibraryCopy<'a> {
         Ok(changes)
     }
 
-    /// Whether the copy has an earlier release's version of a file, or lacks a file that no release had. The
-    /// second shows also after a formatter has changed all files.
+    /// Whether the copy has an earlier release's version of a file, or lacks a file that came after 0.3.0.
+    /// The second shows also after a formatter has changed all files.
     fn is_outdated(&self) -> anyhow::Result<bool> {
         Ok(self.changes()?.into_iter().any(|(path, change)| match change {
             FileChange::Replace | FileChange::Remove => true,
-            FileChange::Add => !self.released.contains_key(path),
+            FileChange::Add => !self.early_paths.contains(path),
             FileChange::ReplaceEdited => false,
         }))
     }
@@ -353,6 +359,7 @@ mod tests {
             folder: "statehouse".into(),
             current: [("a", "old\n"), ("b", "new\n"), ("c/new", GO_IMPORT)].into(),
             released: released.into(),
+            early_paths: ["a", "b", "d"].into(),
             go_import: "\"shop/".into(),
         };
         test(&library, folder.path());
