@@ -4,13 +4,23 @@ import { call } from "./api.js";
 import { fromBase64, preview, utf8 } from "./bytes.js";
 import { card, dateTime, div, heading, hint, message, pagedTable, table } from "./widgets.js";
 
+/**
+ * @typedef {{name: string, roles: string[], hasPassword: boolean, createdAtMs: string}} User
+ * @typedef {{right: string | number, machine: string, key: string, rangeEnd: string}} Grant
+ * @typedef {{name: string, grants: Grant[]}} Role
+ * @typedef {{name: string, url: string, audiences: string[], roles: string[], claims: string[]}} Issuer
+ */
+
 const PAGE_ROWS = 50;
 // The right `call` has no name in the API. The key of its grant is the function.
 const CALL_RIGHT = 11;
 
+/** @param {string} value */
 const text = (value) => preview(utf8(value));
+/** @param {string[]} list */
 const names = (list) => (list.length ? div("wrapped", list.map(text).join(", ")) : undefined);
 
+/** @param {Grant} grant */
 function grantText({ right, machine, key, rangeEnd }) {
   const name = right === CALL_RIGHT ? "call" : String(right).replace("RIGHT_", "").toLowerCase();
   const [first, end] = [key, rangeEnd].map((bytes) => preview(fromBase64(bytes)));
@@ -18,9 +28,16 @@ function grantText({ right, machine, key, rangeEnd }) {
   return `${name} ${text(machine)}${keys && `: ${keys}`}`;
 }
 
-// A table of the list `member` in the answers of `method`, which has pages by name.
+/**
+ * A table of the list `member` in the answers of `method`, which has pages by name.
+ * @template Item
+ * @param {string} method
+ * @param {string} member
+ * @param {string[]} columns
+ * @param {(item: Item) => unknown[]} row
+ */
 function byName(method, member, columns, row) {
-  const list = pagedTable(columns, "None.", async (after) => {
+  const list = pagedTable(columns, "None.", async (/** @type {string | undefined} */ after) => {
     const page = await call(method, { after, limit: PAGE_ROWS });
     return { rows: page[member].map(row), next: page.more && page[member].at(-1).name };
   });
@@ -30,21 +47,42 @@ function byName(method, member, columns, row) {
 
 export async function usersView() {
   const [{ enabled }, access] = await Promise.all([call("Users/WhoAmI"), call("Issuers/List")]);
-  const users = byName("Users/List", "users", ["Name", "Roles", "Password", "Created"], (user) => [
-    text(user.name), names(user.roles), user.hasPassword ? "yes" : "no", dateTime(user.createdAtMs),
-  ]);
-  const roles = byName("Users/ListRoles", "roles", ["Name", "Rights"], ({ name, grants }) => [
-    text(name), div("lines", name === "root" ? "all" : grants.map(grantText).join("\n")),
-  ]);
+  const users = byName(
+    "Users/List",
+    "users",
+    ["Name", "Roles", "Password", "Created"],
+    (/** @type {User} */ user) => [
+      text(user.name),
+      names(user.roles),
+      user.hasPassword ? "yes" : "no",
+      dateTime(user.createdAtMs),
+    ],
+  );
+  const roles = byName(
+    "Users/ListRoles",
+    "roles",
+    ["Name", "Rights"],
+    (/** @type {Role} */ { name, grants }) => [
+      text(name),
+      div("lines", name === "root" ? "all" : grants.map(grantText).join("\n")),
+    ],
+  );
   const issuers = table(["Issuer", "URL", "Audiences", "Roles", "Claims"], "No issuers.");
-  issuers.show(access.issuers.map((issuer) => [
-    text(issuer.name), text(issuer.url), ...[issuer.audiences, issuer.roles, issuer.claims].map(names),
-  ]));
+  issuers.show(
+    access.issuers.map((/** @type {Issuer} */ issuer) => [
+      text(issuer.name),
+      text(issuer.url),
+      ...[issuer.audiences, issuer.roles, issuer.claims].map(names),
+    ]),
+  );
   const role = access.anonymous?.role;
   const anonymous = hint(`Callers without a token have ${role ? `the role ${text(role)}` : "no role"}.`);
   const disabled = "Users are disabled: clients need no token until you run `statehouse auth enable`.";
   return [
-    heading("Users"), ...(enabled ? [] : [message("warning", disabled)]),
-    card("Users of the cluster", users), card("End users", anonymous, issuers), card("Roles", roles),
+    heading("Users"),
+    ...(enabled ? [] : [message("warning", disabled)]),
+    card("Users of the cluster", users),
+    card("End users", anonymous, issuers),
+    card("Roles", roles),
   ];
 }

@@ -3,17 +3,44 @@
 
 import { element, field, input } from "./widgets.js";
 
+/**
+ * @typedef {object} Field
+ * @property {string} name
+ * @property {string} type
+ * @property {string | undefined} base
+ * @property {string[] | undefined} cases
+ * @property {boolean} isOptional
+ * @property {string | undefined} [json]
+ * @property {string} [emptyHint]
+ */
+
+/** @typedef {HTMLElement & {read(): string | undefined}} Control */
+
 // The types whose values are strings in JSON and are typed without quotes, with their placeholders.
-const TEXT_TYPES = new Map(Object.entries({
-  string: "", char: "", u64: "", s64: "", "list<u8>": "base64", bytes: "base64", decimal: "such as 12.50",
-  timestamp: "YYYY-MM-DDThh:mm:ssZ", date: "YYYY-MM-DD", uuid: "",
-}));
+const TEXT_TYPES = new Map(
+  Object.entries({
+    string: "",
+    char: "",
+    u64: "",
+    s64: "",
+    "list<u8>": "base64",
+    bytes: "base64",
+    decimal: "such as 12.50",
+    timestamp: "YYYY-MM-DDThh:mm:ssZ",
+    date: "YYYY-MM-DD",
+    uuid: "",
+  }),
+);
 const NON_FINITE = ["NaN", "Infinity", "-Infinity"];
 
-// A labelled control whose `read` returns JSON, or nothing for an empty option. `base` is the name of the
-// type without `option`, if it is built in, and `cases` are those of an enum. A value that is left as it
-// was reads as exactly the `json` with which the control began.
-export function valueField({ name, type, base, cases, isOptional, json, emptyHint = "none if empty" }) {
+/**
+ * A labelled control whose `read` returns JSON, or nothing for an empty option. `base` is the name of the
+ * type without `option`, if it is built in, and `cases` are those of an enum. A value that is left as it
+ * was reads as exactly the `json` with which the control began.
+ * @param {Field} field
+ * @returns {Control}
+ */
+export function valueField({ name, type, base = "", cases, isOptional, json, emptyHint = "none if empty" }) {
   const value = json === undefined ? null : JSON.parse(json);
   // An input would lose line breaks, and show an empty string like none.
   const needsQuotes = typeof value === "string" && (/\p{Cc}/u.test(value) || (isOptional && !value));
@@ -42,22 +69,35 @@ export function valueField({ name, type, base, cases, isOptional, json, emptyHin
   return Object.assign(field(`${name}: ${type}${note}`, control), { read });
 }
 
+/**
+ * @param {string} name
+ * @param {string} type
+ * @param {string} text
+ */
 function checkedJson(name, type, text) {
   try {
     JSON.parse(text);
   } catch (error) {
-    throw new Error(`${name}: this is not JSON for a value of the type ${type} (${error.message}).`);
+    const { message } = /** @type {SyntaxError} */ (error);
+    throw new Error(`${name}: this is not JSON for a value of the type ${type} (${message}).`);
   }
   return text;
 }
 
-// Joins pairs of a name and JSON to an object. Leaves out those without JSON.
+/**
+ * Joins pairs of a name and JSON to an object. Leaves out those without JSON.
+ * @param {Iterable<[string, string | undefined]>} members
+ */
 export function joinMembers(members) {
   const present = [...members].filter(([, json]) => json !== undefined);
   return `{${present.map(([name, json]) => `${JSON.stringify(name)}:${json}`).join(",")}}`;
 }
 
-// Splits a valid object into a map from its names to the JSON of their values.
+/**
+ * Splits a valid object into a map from its names to the JSON of their values.
+ * @param {string} json
+ * @returns {Map<string, string>}
+ */
 export function splitMembers(json) {
   const members = new Map();
   let [depth, start, name, isInString] = [0, json.indexOf("{") + 1, undefined, false];
@@ -70,7 +110,7 @@ export function splitMembers(json) {
       else if (text) members.set(name, text);
       start = index + 1;
     }
-    depth += "{[".includes(mark) - "}]".includes(mark);
+    depth += Number("{[".includes(mark)) - Number("}]".includes(mark));
   }
   return members;
 }
