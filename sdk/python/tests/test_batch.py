@@ -52,7 +52,8 @@ class Handler(BaseHTTPRequestHandler):
         self.send_response(status)
         self.send_header("Content-Length", str(len(body)))
         if not body.startswith(b"<html>"):
-            self.send_header("Statehouse-Index", "1")
+            # The client would take an index from 1 to 8, after a batch's 9, for that of a restored machine.
+            self.send_header("Statehouse-Index", "0")
         self.end_headers()
         self.wfile.write(body)
 
