@@ -1,6 +1,8 @@
 //! Data that earlier releases stored: the present program answers from it what they did. The data and the
 //! answers are in `tests/released`, written by `tests/released/make`.
 
+mod tables;
+
 use std::fs::File;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};

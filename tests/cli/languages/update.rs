@@ -1,17 +1,64 @@
-//! `module update` on the projects of release 0.3.0, and the warning that names it. Nothing is built.
+//! `module update` on the projects of releases, and the warning that names it. Nothing is built.
 
 use std::path::Path;
 use std::process::Command;
 
+use tempfile::TempDir;
+
 use super::{append, new_typed_project};
 use crate::harness::process::{assert_has, directory, finish, program, write_file};
+use crate::released::later_releases;
+
+fn unpack(archive: &Path) -> TempDir {
+    let released = directory();
+    write_file(released.path(), "all.tar", zstd::decode_all(std::fs::File::open(archive).unwrap()).unwrap());
+    finish(Command::new("tar").args(["-xmof", "all.tar"]).current_dir(released.path())).ok();
+    released
+}
+
+fn projects_of_0_3_0() -> TempDir {
+    unpack(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/dc1bfd4/projects.tar.zst"))
+}
+
+/// The library of the last release may still be the present library.
+#[test]
+fn the_library_of_each_release_is_updated_without_force() {
+    let archives = later_releases().into_iter().map(|release| release.join("projects.tar.zst"));
+    let archives = Vec::from_iter(archives.filter(|archive| archive.exists()));
+    assert!(archives.len() > 1, "0.3.0 and 0.4.0 have projects");
+    for archive in archives {
+        let released = unpack(&archive);
+        for language in ["go", "js", "python", "rust", "ts"] {
+            let project = released.path().join(language).join("typed/tally");
+            let run = |verb: &str| finish(program().args(["module", verb]).current_dir(&project));
+            // This ends a build before it runs any tool.
+            append(&project, "interface.wit", "");
+            let has_warned = run("build").stderr.contains("of an earlier release");
+            assert_eq!(has_warned, !run("update").ok().is_empty(), "{language} in {}", archive.display());
+
+            let parent = directory();
+            let new = new_typed_project(parent.path(), language);
+            let folder = if language == "rust" { "statehouse-guest" } else { "statehouse" };
+            finish(Command::new("diff").arg("-r").args([project.join(folder), new.join(folder)])).ok();
+        }
+    }
+}
+
+#[test]
+fn a_released_library_is_reported_after_a_formatter_has_changed_all_its_files() {
+    let released = projects_of_0_3_0();
+    let project = released.path().join("ts/typed/tally");
+    let files = finish(Command::new("find").args(["statehouse", "wit", "-type", "f"]).current_dir(&project));
+    for file in files.ok().lines().chain(["interface.wit"]) {
+        append(&project, file, "\n");
+    }
+    let built = finish(program().args(["module", "build"]).current_dir(&project));
+    assert_has(&built.stderr, &["of an earlier release"]);
+}
 
 #[test]
 fn a_released_library_is_reported_and_becomes_that_of_a_new_project() {
-    let released = directory();
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/dc1bfd4/projects.tar.zst");
-    write_file(released.path(), "all.tar", zstd::decode_all(std::fs::File::open(archive).unwrap()).unwrap());
-    finish(Command::new("tar").args(["-xmof", "all.tar"]).current_dir(released.path())).ok();
+    let released = projects_of_0_3_0();
     for (language, folder, file) in [
         ("go", "statehouse", "guest/table.go"),
         ("python", "statehouse", "table.py"),
