@@ -1,5 +1,5 @@
-//! Compiles code that uses every public item of the releases since 0.3.0, also the hidden ones. `make lint`
-//! compiles it without the feature `server` too. `tests/released/library` writes the code.
+//! Compiles code that uses every public item of the releases since 0.3.0, with the hidden items of 0.3.0.
+//! `make lint` compiles it without the feature `server` too. `tests/released/library` writes the code.
 //!
 //! An error here means that programs of a release no longer compile. Restore the item, and put what is new
 //! into a new or private one.
@@ -18,4 +18,10 @@ mod release_0_3_0 {
     use super::*;
 
     include!("released/dc1bfd4/library.txt");
+}
+
+mod release_0_4_0 {
+    use super::*;
+
+    include!("released/f40e177/library.txt");
 }
