@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -58,7 +59,7 @@ impl<C: BackupEndpoint> Route<'_, C> {
         Ok(())
     }
 
-    /// Moves the holds on logs. Returns the applied index of each, or 0 where it is unknown.
+    /// Moves the holds on logs. Returns an index for each, which equals the given one if the log ends there.
     async fn hold_logs(&self, logs: &[LogPosition], standby: bool) -> Result<Vec<u64>, Error> {
         let mut applied = Vec::new();
         for part in logs.chunks(HELD_LOGS_MAX) {
@@ -92,6 +93,8 @@ pub(super) struct Archiver<'a, C> {
     wall_ms: u64,
     /// Whether the last round has found the clock set back from that time.
     is_set_back: bool,
+    /// Whether the last round has extended the coverage to its own beginning.
+    pub is_current: bool,
     /// By group.
     logs: BTreeMap<u64, ArchivedLog>,
 }
@@ -124,6 +127,7 @@ impl<'a, C: BackupEndpoint> Archiver<'a, C> {
             newest: Manifest::default(),
             wall_ms: 0,
             is_set_back: false,
+            is_current: false,
             logs: BTreeMap::new(),
         };
         archiver.follow(newest, until_ms)?;
@@ -170,9 +174,10 @@ impl<'a, C: BackupEndpoint> Archiver<'a, C> {
     /// Archives the new entries of all machines, and extends the coverage. If an interim backup is needed,
     /// returns the groups whose state it must save again.
     pub async fn round(&mut self) -> Result<Option<BTreeSet<u64>>, Error> {
+        self.is_current = false;
         // Before the logs, so that they are complete up to this time.
         let present = wanted(self.route.cluster, self.route.options).await;
-        let mut outdated = self.copy_logs().await?;
+        let mut outdated = self.copy_logs(present.is_ok()).await?;
         let Manifest { machines, failures, .. } = &self.newest;
         let failed = machines.iter().filter(|machine| failures.contains_key(&machine.name));
         let failed = Vec::from_iter(failed.map(|machine| machine.group));
@@ -189,6 +194,7 @@ impl<'a, C: BackupEndpoint> Archiver<'a, C> {
             has_changed |= !self.newest.archives_log || !present.has_catalog_of(&self.newest);
             if !has_changed && outdated.is_empty() {
                 self.cover_until(present.wall_ms).await?;
+                self.is_current = true;
             }
         }
         outdated.extend(failed);
@@ -205,7 +211,10 @@ impl<'a, C: BackupEndpoint> Archiver<'a, C> {
     }
 
     /// Archives the new entries of all machines. Returns the groups whose state must be saved again.
-    pub async fn copy_logs(&mut self) -> Result<BTreeSet<u64>, Error> {
+    ///
+    /// With `confirm`, an empty result means that the archive has all commands that were acknowledged before
+    /// the call. Without it, the reads need no majority.
+    pub async fn copy_logs(&mut self, confirm: bool) -> Result<BTreeSet<u64>, Error> {
         let (route, newest) = (self.route, &self.newest);
         let mut applied = Vec::new();
         if has_many_logs(newest) {
@@ -219,13 +228,13 @@ impl<'a, C: BackupEndpoint> Archiver<'a, C> {
         let (mut applied, mut due) = (applied.into_iter(), Vec::new());
         for log in self.logs.values_mut() {
             match applied.next() {
-                Some(index) if (1..=log.last).contains(&index) && log.bytes <= LOG_BYTES_MAX => {
-                    log.is_expected = true
-                }
+                Some(index) if index == log.last && log.bytes <= LOG_BYTES_MAX => log.is_expected = true,
                 _ => due.push(log),
             }
         }
-        let copies = stream::iter(due).map(|log| log.copy(route, newest));
+        // After one failure the round cannot extend the coverage, so it waits for no further majority.
+        let confirm = &AtomicBool::new(confirm);
+        let copies = stream::iter(due).map(|log| log.copy(route, newest, confirm));
         let outdated = copies.buffer_unordered(REQUESTS_MAX).try_filter_map(|group| ready(Ok(group)));
         outdated.boxed().try_collect().await
     }
@@ -237,14 +246,17 @@ impl ArchivedLog {
         &mut self,
         route: &Route<'_, C>,
         newest: &Manifest,
+        confirm: &AtomicBool,
     ) -> Result<Option<u64>, Error> {
         let (cluster, SavedMachine { name: machine, group, .. }) =
             (newest.cluster, &newest.machines[self.machine]);
         let group = *group;
-        // A busy machine always has a few more entries: the first answer says how far to go.
-        let mut applied = None;
+        // A busy machine always has a few more entries: the first answer with an end says how far to go.
+        let (mut end, mut has_failed) = (u64::MAX, false);
         loop {
-            let request = ReadLog { group, after: self.last, archiver: route.holder, ..ReadLog::default() };
+            let standby = !confirm.load(Ordering::Relaxed);
+            let request =
+                ReadLog { group, after: self.last, archiver: route.holder, hold_only: false, standby };
             let read = match route.cluster.export(ExportStep::Log(request)).await {
                 Ok(read) => read,
                 Err(Error::NotFound(_)) if self.last < self.saved => {
@@ -254,24 +266,34 @@ impl ArchivedLog {
                     self.last = self.saved;
                     continue;
                 }
+                Err(Error::Unavailable(_) | Error::DeadlineExceeded(_)) if !standby => {
+                    confirm.store(false, Ordering::Relaxed);
+                    has_failed = true;
+                    continue;
+                }
                 // The attempt to save the machine reports an error that lasts.
                 Err(_) => return Ok(Some(group)),
             };
             self.is_expected = true;
-            let (segment, applied) = (read.log.unwrap_or_default(), *applied.get_or_insert(read.applied));
+            let segment = read.log.unwrap_or_default();
             let Some(last) = segment.entries.last().map(|entry| entry.index) else {
-                return Ok((self.bytes > LOG_BYTES_MAX).then_some(group));
+                if standby {
+                    route.move_hold(group, self.last, false).await;
+                }
+                break;
             };
             let name = SegmentName { cluster, group, first: self.last + 1, last, is_tail: false };
             route.repository.objects.put(&name.object(), segment.encode_to_vec().into()).await?;
             (self.last, self.bytes) = (last, self.bytes + segment.encoded_len() as u64);
+            end = end.min(read.applied);
             // Nodes of release 0.2.0 do not send the applied index.
-            let is_done = if applied == 0 { segment.encoded_len() < PIECE_BYTES } else { last >= applied };
+            let is_done = if end == 0 { segment.encoded_len() < PIECE_BYTES } else { last >= end };
             if is_done || self.bytes > LOG_BYTES_MAX {
                 // A deletion of the machine waits for this.
                 route.move_hold(group, last, false).await;
-                return Ok((self.bytes > LOG_BYTES_MAX).then_some(group));
+                break;
             }
         }
+        Ok((has_failed || self.bytes > LOG_BYTES_MAX).then_some(group))
     }
 }

@@ -28,6 +28,8 @@ use crate::time::Clock;
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a schedule that stops may take to archive the last entries.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause between its attempts to do so.
+const STOP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// When to take backups.
 #[derive(Clone, Debug)]
@@ -98,17 +100,18 @@ impl Schedule {
         let mut hasher = DefaultHasher::new();
         (holder, repository.location(), &self.options.machine).hash(&mut hasher);
         let route = Route { cluster, repository, options: &self.options, holder: hasher.finish(), report };
-        let (stopping, has_lock) = (watch::Sender::new(false), AtomicBool::new(false));
-        let worker = ScheduleWorker { schedule: self, route, holder, stopping, has_lock };
+        let (stopping, is_in_charge) = (watch::Sender::new(false), AtomicBool::new(false));
+        let worker = ScheduleWorker { schedule: self, route, holder, stopping, is_in_charge };
         let stopped = async {
             stop.await;
             worker.stopping.send_replace(true);
-            if !worker.has_lock.load(Ordering::Relaxed) {
+            if !worker.is_in_charge.load(Ordering::Relaxed) {
                 return Ok(());
             }
             tokio::time::sleep(STOP_TIMEOUT).await;
             Err(Error::DeadlineExceeded(format!(
-                "the cluster or {} did not answer within {STOP_TIMEOUT:?}",
+                "the cluster or {} did not answer within {STOP_TIMEOUT:?}, or a machine has no majority: \
+                 `statehouse backup --list` shows the times that can be restored",
                 repository.location()
             )))
         };
@@ -125,26 +128,32 @@ struct ScheduleWorker<'a, C> {
     /// Identifies the program in the schedule's lock.
     holder: u64,
     stopping: watch::Sender<bool>,
-    has_lock: AtomicBool,
+    /// Whether a stop waits for the worker: it has the lock, or its archive has fallen behind by a failure.
+    is_in_charge: AtomicBool,
 }
 
 impl<C: BackupEndpoint> ScheduleWorker<'_, C> {
     async fn run(&self) -> Result<(), Error> {
         let mut scrubber = Scrubber::new();
         loop {
-            let result = self.attempt(&mut scrubber).await;
-            self.has_lock.store(false, Ordering::Relaxed);
-            match result {
+            match self.attempt(&mut scrubber).await {
                 Err(Error::AlreadyExists(_)) if !*self.stopping.borrow() => {
+                    self.is_in_charge.store(false, Ordering::Relaxed);
                     (self.route.report)(ScheduleEvent::StandingBy)
                 }
                 Err(why) if !*self.stopping.borrow() => {
                     (self.route.report)(ScheduleEvent::Failed(&why));
-                    tokio::time::sleep(RETRY_INTERVAL.min(self.schedule.every)).await;
+                    self.is_in_charge.store(self.schedule.archive_log, Ordering::Relaxed);
+                    let pause = RETRY_INTERVAL.min(self.schedule.every);
+                    let _ = tokio::time::timeout(pause, self.stopped()).await;
                 }
                 stopped => return stopped,
             }
         }
+    }
+
+    async fn stopped(&self) {
+        drop(self.stopping.subscribe().wait_for(|stopping| *stopping).await);
     }
 
     /// Waits for the schedule's lock, and works until the stop.
@@ -158,28 +167,40 @@ impl<C: BackupEndpoint> ScheduleWorker<'_, C> {
     }
 
     async fn work(&self, series: &Manifest, scrubber: &mut Scrubber) -> Result<(), Error> {
-        self.has_lock.store(true, Ordering::Relaxed);
+        self.is_in_charge.store(true, Ordering::Relaxed);
         let mut archiver = match self.schedule.archive_log {
             true => Some(Archiver::resume(&self.route, series).await?),
             false => None,
         };
-        let mut stopping = self.stopping.subscribe();
         tokio::select! {
             failed = self.repeat(series, &mut archiver, scrubber) => return failed.map(drop),
-            () = async { drop(stopping.wait_for(|stopping| *stopping).await) } => {}
+            () = self.stopped() => {}
         }
         if let Some(archiver) = &mut archiver {
-            // First what needs no majority.
-            archiver.copy_logs().await?;
-            if let Some(outdated) = archiver.round().await? {
-                let logged_until_ms = archiver.logged_until_ms();
-                let summary = self.save(LogUse::Interim(&outdated), logged_until_ms, scrubber).await?;
-                archiver.follow(summary.manifest, logged_until_ms)?;
-                archiver.round().await?;
-            }
+            self.finish(archiver, scrubber).await?;
         }
         // The stop may have interrupted a backup.
         lock::release(&self.route.repository.objects, (lock::WRITE, self.route.holder)).await
+    }
+
+    /// Archives all commands that were acknowledged before the stop.
+    async fn finish(&self, archiver: &mut Archiver<'_, C>, scrubber: &Scrubber) -> Result<(), Error> {
+        // First the entries that can be read without a majority.
+        archiver.copy_logs(false).await?;
+        loop {
+            if let Some(outdated) = archiver.round().await? {
+                let logged_until_ms = archiver.logged_until_ms();
+                let summary = self.save(LogUse::Interim(&outdated), logged_until_ms, scrubber).await?;
+                let complete = summary.manifest.check_complete();
+                archiver.follow(summary.manifest, logged_until_ms)?;
+                archiver.round().await?;
+                complete?;
+            }
+            if archiver.is_current {
+                return Ok(());
+            }
+            tokio::time::sleep(STOP_RETRY_INTERVAL).await;
+        }
     }
 
     /// Takes the backups that are due or needed, and archives the log.

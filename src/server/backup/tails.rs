@@ -32,6 +32,8 @@ const ROUNDS_MAX: u32 = 32;
 const POLLS_MAX: u32 = 100;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const HOLD_INTERVAL: Duration = Duration::from_secs(60);
+/// The reason for a machine that the backup lacks after the last round.
+const NOT_SAVED: &str = "machines are created faster than they are saved";
 
 /// The entries that a backup still has to include.
 pub(super) struct NeededEntries {
@@ -124,7 +126,7 @@ impl<C: BackupEndpoint> TailWriter<'_, C> {
             if let Some(group) = gone.first() {
                 manifest.machines.retain(|saved| groups.contains(&saved.group));
                 if round <= ROUNDS_MAX {
-                    lacking.extend(self.need_applied_entries(&present).await?);
+                    lacking.extend(self.need_applied_entries(&present, manifest, &cut, archive).await?);
                     deleted.extend(gone.iter().copied());
                 } else {
                     let why = "machines are deleted faster than they are saved".to_owned();
@@ -156,21 +158,49 @@ impl<C: BackupEndpoint> TailWriter<'_, C> {
 
     /// Notes all entries that these machines have applied as needed, without waking idle ones. Returns the
     /// groups for which it cannot, and why.
-    async fn need_applied_entries(&self, machines: &[SavedMachine]) -> Result<BTreeMap<u64, String>, Error> {
+    async fn need_applied_entries(
+        &self,
+        machines: &[SavedMachine],
+        manifest: &Manifest,
+        cut: &Cut,
+        archive: &SegmentIndex,
+    ) -> Result<BTreeMap<u64, String>, Error> {
         self.held.lock().extend(groups_of(machines));
-        let (needed, mut unknown) = (&self.saver.needed, BTreeMap::new());
-        for part in machines.chunks(HELD_LOGS_MAX) {
-            let logs = Vec::from_iter(part.iter().map(|it| LogPosition { group: it.group, after: 0 }));
-            let request = HoldLogs { logs, archiver: self.holder(), standby: true };
-            let applied = self.saver.cluster.export(ExportStep::HoldLogs(request)).await?.applied_indexes;
-            for (at, &SavedMachine { group, .. }) in part.iter().enumerate() {
-                match applied.get(at).copied().unwrap_or(0) {
-                    0 => drop(unknown.insert(group, "none of its replicas has answered".to_owned())),
-                    index => needed.add(std::iter::once(LogPoint { cluster: needed.cluster, group, index })),
+        let (saved, cluster) = (saved_indexes(manifest)?, manifest.cluster);
+        let (mut logs, mut unknown) = (Vec::new(), BTreeMap::new());
+        for &SavedMachine { group, .. } in machines {
+            let Some(saved) = saved.get(&group) else {
+                unknown.insert(group, NOT_SAVED.to_owned());
+                continue;
+            };
+            let included = cut.indexes.get(&group).map_or(*saved, |index| *index.max(saved));
+            logs.push(LogPosition { group, after: archive.end_after(cluster, group, included) });
+        }
+        for part in logs.chunks(HELD_LOGS_MAX) {
+            let request = HoldLogs { logs: part.to_vec(), archiver: self.holder(), standby: true };
+            let mut applied = self.saver.cluster.export(ExportStep::HoldLogs(request)).await?.applied_indexes;
+            applied.resize(part.len(), 0);
+            let find_end = |(log, applied): (LogPosition, u64)| async move {
+                (log.group, if applied == log.after { Ok(applied) } else { self.log_end(log).await })
+            };
+            let ends = stream::iter(Vec::from_iter(part.iter().copied().zip(applied))).map(find_end);
+            for (group, end) in ends.buffered(REQUESTS_MAX).boxed().collect::<Vec<_>>().await {
+                match end {
+                    Ok(index) => self.saver.needed.add(std::iter::once(LogPoint { cluster, group, index })),
+                    Err(why) => drop(unknown.insert(group, why.to_string())),
                 }
             }
         }
         Ok(unknown)
+    }
+
+    /// An index of a log that includes all acknowledged commands.
+    async fn log_end(&self, LogPosition { group, after }: LogPosition) -> Result<u64, Error> {
+        let request = ReadLog { group, after, archiver: self.holder(), ..ReadLog::default() };
+        match self.saver.cluster.export(ExportStep::Log(request)).await?.applied {
+            u64::MAX => Err(Error::Unavailable("the end of its log is not confirmed".into())),
+            applied => Ok(applied.max(after)),
+        }
     }
 
     /// Saves the present state of a machine, which has all entries that are needed so far. Returns the reason
@@ -205,7 +235,7 @@ impl<C: BackupEndpoint> TailWriter<'_, C> {
             let mut due = Vec::new();
             for (group, last) in self.saver.needed.take() {
                 let Some(saved) = saved.get(&group) else {
-                    lacking.insert(group, "machines are created faster than they are saved".to_owned());
+                    lacking.insert(group, NOT_SAVED.to_owned());
                     continue;
                 };
                 let first = cut.indexes.get(&group).map_or(*saved, |index| *index.max(saved)) + 1;

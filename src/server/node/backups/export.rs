@@ -39,8 +39,10 @@ impl Backups {
     pub async fn export_here(self: &Arc<Self>, step: ExportStep) -> Result<StepResponse, Error> {
         match step {
             ExportStep::Describe(_) => {
+                // First, so that the catalog has all changes up to this time, even if the node then stalls.
+                let wall_ms = self.context.clock.now().wall_ms;
                 self.router.confirm_catalog().await?;
-                Ok(StepResponse { manifest: Some(self.manifest()), ..StepResponse::default() })
+                Ok(StepResponse { manifest: Some(self.manifest(wall_ms)), ..StepResponse::default() })
             }
             ExportStep::Machine(request) => self.export_machine(request).await,
             ExportStep::Module(digest) => self.export_module(&digest).await,
@@ -51,7 +53,7 @@ impl Backups {
         }
     }
 
-    fn manifest(&self) -> Manifest {
+    fn manifest(&self, wall_ms: u64) -> Manifest {
         let catalog = self.catalog.load();
         let machines = catalog.machines.values().filter(|record| record.ready).map(|record| SavedMachine {
             name: record.name.clone(),
@@ -88,7 +90,7 @@ impl Backups {
             modules: modules.collect(),
             rules: Some(rules),
             destinations: destinations.collect(),
-            wall_ms: self.context.clock.now().wall_ms,
+            wall_ms,
             ..Manifest::default()
         }
     }
@@ -219,11 +221,20 @@ impl Backups {
 
     async fn export_log(&self, request: ReadLog) -> Result<StepResponse, Error> {
         let (context, group, after) = (self.context.clone(), GroupId(request.group), Index(request.after));
-        let applied = self.exported_machine(group)?.serving()?.replica.read_state().applied.index;
+        let machine = self.exported_machine(group)?;
+        let replica = &machine.serving()?.replica;
         context.log_holds.advance(group, request.archiver, after, request.standby);
         if !request.standby {
             self.share_hold(group, request.archiver);
         }
+        if !request.standby && !request.hold_only {
+            // Each failure lets the caller try another replica; `NotFound` would mean a gap.
+            self.router.wait_consistent(replica, Consistency::Linearizable).await.map_err(|why| {
+                let name = &machine.record.name;
+                Error::Unavailable(format!("cannot confirm the end of the log of {name:?}: {why}"))
+            })?;
+        }
+        let applied = replica.read_state().applied.index;
         if applied <= after || request.hold_only {
             return Ok(StepResponse::default());
         }

@@ -35,7 +35,8 @@ impl Backups {
                 self.router.ask(node, question(ReadLog { standby: true, ..request }), ANSWER_TIMEOUT).await;
             // A replica that lags answers without entries.
             if let Ok(response @ StepResponse { log: Some(_), .. }) = answer.and_then(step_response) {
-                return Some(response);
+                // The end of this replica's log is not confirmed, so the caller must ask again.
+                return Some(StepResponse { applied: u64::MAX, ..response });
             }
         }
         None

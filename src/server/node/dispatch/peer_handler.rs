@@ -207,6 +207,7 @@ impl NodeParts {
                 Ok(RpcResult::Settings(self.router.settings_here(GroupId(group), Index(index)).await?))
             }
             RpcMethod::CompileModule(digest) => self.modules.compile_module(from, digest_of(&digest)?).await,
+            RpcMethod::ConfirmLogEnds(ends) => Ok(Box::pin(self.backups.confirm_ends_here(ends)).await),
             RpcMethod::Export(request) => {
                 Ok(RpcResult::Step(Box::pin(self.backups.export_here(step(request.step)?)).await?.into()))
             }

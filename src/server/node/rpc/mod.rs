@@ -4,6 +4,7 @@ mod accounts;
 mod balance;
 mod calls;
 mod live;
+mod log_ends;
 mod modules;
 mod outbox;
 mod rehearsal;
@@ -19,6 +20,7 @@ pub use self::accounts::{AccountsAnswer, AccountsQuery};
 pub use self::balance::{LeaderMoves, LoadReport, Transfers};
 pub use self::calls::{CallLogPart, CallLogPosition, CallsAnswer, CallsQuery, FunctionCounts, QueryPosition};
 pub use self::live::{LiveCall, LivePoll, LiveRound, RelayedRound};
+pub use self::log_ends::{LogEnds, Quorums};
 pub use self::modules::{ModuleFinding, ModuleFindings, ModuleSurvey, SurveyStage};
 pub use self::outbox::{EntryQuery, OutboxAnswer, OutboxPart, OutboxQuery, SweepQuery};
 pub use self::rehearsal::{RehearsalAnswer, RehearsalCall, RehearsalOrder, RehearsalPoll, RehearsalStep};
@@ -58,7 +60,7 @@ pub struct RpcRequest {
     /// The method; `None` if a newer version sent one that is not known here.
     #[prost(
         oneof = "RpcMethod",
-        tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,20,21,22,23,24,25,26,27,28,29,40,41,43,45"
+        tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,20,21,22,23,24,25,26,27,28,29,40,41,43,45,46"
     )]
     pub question: Option<RpcMethod>,
 }
@@ -165,6 +167,9 @@ pub enum RpcMethod {
     /// Read the log or the figures of the calls at the receiver's replica. From cluster version 9 on.
     #[prost(message, tag = "45")]
     Calls(Box<CallsQuery>),
+    /// Confirm that the receiver's logs end at these indexes. Releases up to 0.4.0 refuse the request.
+    #[prost(message, tag = "46")]
+    ConfirmLogEnds(LogEnds),
 }
 
 /// The parameters of [`RpcMethod::Leases`].
@@ -412,7 +417,7 @@ impl SnapshotOffer {
 #[derive(Clone, PartialEq, Message)]
 pub struct RpcResponse {
     /// The result; `None` if a newer version sent one that is not known here.
-    #[prost(oneof = "RpcResult", tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,40,41,43,45")]
+    #[prost(oneof = "RpcResult", tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,40,41,43,45,46")]
     pub answer: Option<RpcResult>,
 }
 
@@ -488,6 +493,9 @@ pub enum RpcResult {
     /// The log or the figures of a replica's calls.
     #[prost(message, tag = "45")]
     Calls(Box<CallsAnswer>),
+    /// The ends of logs that a node confirms.
+    #[prost(message, tag = "46")]
+    Quorums(Quorums),
 }
 
 /// An error that is sent to another node.
