@@ -25,8 +25,8 @@ use crate::machine::lease::LeaseCounts;
 use crate::machine::random::SEED_ROW;
 use crate::machine::settings::{Setting, Settings};
 use crate::machine::view::Table;
+use crate::messages::World;
 use crate::messages::backup::{Content, Piece, ReadMachine, RestoreMachine, SavedMachine};
-use crate::messages::{MachineInfo, World};
 use crate::time;
 
 /// Fails unless the state of the module's machines is a map that makes sense without their leases.
@@ -45,18 +45,18 @@ async fn check_module(client: &Client, module: Digest) -> anyhow::Result<()> {
 
 /// Prints a line that describes the machine, then one for each row, all as of one index, then the trailer.
 pub async fn export(client: &Client, name: &str, has_trailer: bool) -> anyhow::Result<()> {
-    let mut machine = client.machine_message(name).await?;
-    let entries = machine.outbox.take().unwrap_or_default().entries();
-    let machine = MachineInfo::try_from(machine)?;
+    let machine = client.machine(name).await?;
     check_module(client, machine.module).await?;
+    let request = ReadMachine { group: machine.group.0, ..ReadMachine::default() };
+    let opened = client.export(ExportStep::Machine(request)).await?;
+    // After that step, which has brought the replica up to date.
+    let entries = client.machine_message(name).await?.outbox.unwrap_or_default().entries();
     if entries > 0 {
         output::notice(format_args!(
             "warning: the export leaves out the timers, messages and webhooks of {name} ({entries}): to keep \
              them, use `statehouse backup --machine {name}`"
         ));
     }
-    let request = ReadMachine { group: machine.group.0, ..ReadMachine::default() };
-    let opened = client.export(ExportStep::Machine(request)).await?;
     let (head, mut cursor) = (AppliedState::decode(&opened.head)?, opened.cursor.unwrap_or_default());
     anyhow::ensure!(!head.is_rolling_back, "the state of {name} is being rolled back: export it afterwards");
     let mut header = json!({

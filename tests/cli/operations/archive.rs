@@ -16,7 +16,7 @@ pub(super) fn shifted_moment(shift_s: u64) -> String {
     moment
 }
 
-fn moment() -> String {
+pub(super) fn moment() -> String {
     shifted_moment(0)
 }
 

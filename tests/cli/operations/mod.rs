@@ -9,6 +9,7 @@ mod damaged_backups;
 mod forwarding;
 mod full_disk;
 mod health;
+mod lagging;
 mod locations;
 mod previews;
 mod recovery;

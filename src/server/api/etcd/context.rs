@@ -81,6 +81,13 @@ impl EtcdContext {
         Ok(self.state().await?.header.unwrap_or_default().revision)
     }
 
+    /// A revision that includes all writes that were acknowledged before the call.
+    pub(super) async fn confirmed_revision(&self) -> Result<i64, Status> {
+        let answer = self.query(Kind::Status, &[], Consistency::Linearizable).await?;
+        let state = messages::StatusRequest::answer(&answer).map_err(unexpected_response)?;
+        Ok(state.header.unwrap_or_default().revision)
+    }
+
     /// The status of the machine, as far as this node knows.
     pub(super) async fn state(&self) -> Result<messages::StatusResponse, Status> {
         let answer = self.query(Kind::Status, &[], STALE).await?;

@@ -52,11 +52,11 @@ struct SnapshotMetadata {
     leases: BTreeMap<u64, Lease>,
 }
 
-/// Takes a snapshot at the latest revision that this node knows, and returns its messages.
+/// Takes a snapshot that has all acknowledged writes, and returns its messages.
 pub async fn take(
     etcd: Arc<EtcdContext>,
 ) -> Result<impl Stream<Item = Result<SnapshotResponse, Status>> + Send + use<>, Status> {
-    let revision = etcd.revision().await?;
+    let revision = etcd.confirmed_revision().await?;
     let replica = etcd.replica();
     let head = SnapshotMetadata {
         revision,

@@ -105,6 +105,9 @@ impl Machines for MachinesService {
         let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
         let v1::ListMachinesRequest { limit, after } = request.into_inner();
         node.check_started().map_err(refused)?;
+        if after.is_empty() {
+            node.catch_up_on_machines(PAGE_MAX + 1).await;
+        }
         let machines = node.machine_page(&after, PAGE_MAX + 1, |name| caller.sees(node, name));
         let (machines, more) = page(machines, None, limit, PAGE_MAX, |m| &m.name);
         let machines = machines.into_iter().map(Into::into).collect();

@@ -123,9 +123,14 @@ impl Node {
 
     /// Deletes a machine with all its state.
     pub async fn delete_machine(&self, name: &str) -> Result<(), Error> {
-        let group = self.parts.router.find(name).await?.record.group();
+        let group = self.parts.router.find_in_catalog(name).await?.record.group();
         self.parts.backups.await_archive(group).await;
         self.parts.machines.remove(&self.requester, group).await
+    }
+
+    /// Waits for a moment until this node knows the first `count` machines that were created before the call.
+    pub(crate) async fn catch_up_on_machines(&self, count: usize) {
+        self.parts.router.catch_up_on_machines(count).await
     }
 
     /// All machines, by name.

@@ -2,7 +2,7 @@
 //!
 //! Must never fail because another machine cannot be read: a restore or a rollback may be its remedy.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -36,6 +36,10 @@ impl Router {
     /// deleted.
     pub async fn compare_messages(&self, present: Accounts, earlier: Option<Accounts>) -> MessageEffects {
         let (own, mut unchecked) = ([present.name.clone()], Vec::new());
+        let confirmation = tokio::time::timeout(STAGE_TIMEOUT, self.confirm_catalog());
+        if !present.peers.is_empty() && !matches!(confirmation.await, Ok(Ok(()))) {
+            unchecked.push("cannot confirm the list of machines".to_owned());
+        }
         let named = present.peers.iter().filter(|(_, peer)| earlier.is_some() || !peer.waiting.is_empty());
         let mut names = BTreeSet::from_iter(named.map(|(name, _)| name.clone()));
         if earlier.is_some() {
@@ -59,8 +63,10 @@ impl Router {
         machines.sort_unstable();
         let (mut names, searched) = self.search_accounts(&machines).await;
         let catalog = self.catalog.load_full();
-        let left =
-            catalog.machines.values().filter(|record| record.ready && !searched.contains(&record.group));
+        // A replica that lags may lack a machine's first message.
+        let is_searched =
+            |record: &MachineRecord| searched.get(&record.group) >= Some(&record.replicas.len());
+        let left = catalog.machines.values().filter(|record| record.ready && !is_searched(record));
         names.extend(left.map(|record| record.name.clone()));
         let mut unchecked = Vec::new();
         let mut found = self.read_accounts(names, &machines, &mut unchecked).await;
@@ -121,8 +127,8 @@ impl Router {
         found
     }
 
-    /// The machines that have accounts with `peers`, and the groups that some node has searched.
-    async fn search_accounts(&self, peers: &[String]) -> (BTreeSet<String>, HashSet<u64>) {
+    /// The machines that have accounts with `peers`, and the number of searched replicas of each group.
+    async fn search_accounts(&self, peers: &[String]) -> (BTreeSet<String>, HashMap<u64, usize>) {
         let query = AccountsQuery { group: None, peers: peers.to_vec() };
         let is_supported = self.catalog.load().version() >= ClusterVersion::ACCOUNTS;
         let mut asked = Vec::new();
@@ -132,10 +138,10 @@ impl Router {
             }
         }
         let (own, others) = tokio::join!(self.accounts_here(query), join_all(asked));
-        let (mut found, mut searched) = (BTreeSet::new(), HashSet::new());
+        let (mut found, mut searched) = (BTreeSet::new(), HashMap::new());
         for answer in others.into_iter().chain([own]).flat_map(accounts_answer) {
             found.extend(answer.found);
-            searched.extend(answer.searched);
+            answer.searched.into_iter().for_each(|group| *searched.entry(group).or_default() += 1);
         }
         (found, searched)
     }

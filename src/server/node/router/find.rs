@@ -1,11 +1,15 @@
 //! Finds machines by name, also those that were just created through another node.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::Router;
 use crate::error::Error;
 use crate::node::replica::machine::Machine;
 use crate::node::replica::registry::Registry;
+
+/// How long a list of machines waits for the catalog. It must also work without a majority.
+const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Router {
     /// Finds a machine by name. An unknown one may just have been created through another node, so the
@@ -34,6 +38,22 @@ impl Router {
             self.registry.wait(in_step).await;
         }
         self.find_local(name)
+    }
+
+    /// Waits until the registry has the first `count` machines of the confirmed catalog, or for
+    /// [`LIST_TIMEOUT`].
+    pub async fn catch_up_on_machines(&self, count: usize) {
+        let has_all = |registry: &Registry| {
+            let catalog = self.catalog.load();
+            let mut ready = catalog.machines.values().take(count).filter(|record| record.ready);
+            ready.all(|record| registry.get(&record.name).is_some()).then_some(())
+        };
+        let caught_up = async {
+            if self.confirm_catalog().await.is_ok() {
+                self.registry.wait(has_all).await;
+            }
+        };
+        let _ = tokio::time::timeout(LIST_TIMEOUT, caught_up).await;
     }
 
     /// Finds a machine by name, if clients may use it.

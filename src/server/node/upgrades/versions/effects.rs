@@ -11,7 +11,7 @@ use crate::node::rpc::{EffectsOf, LocalEffects, VersionsQuery};
 impl Versions {
     /// The effects that the deletion of a machine would have.
     pub async fn preview_deletion(&self, name: &str) -> Result<ExternalEffects, Error> {
-        let found = self.router.find(name).await?;
+        let found = self.router.find_in_catalog(name).await?;
         if !found.record.ready || self.catalog.load().version() < ClusterVersion::MESSAGES {
             return Ok(ExternalEffects::default());
         }
