@@ -1,6 +1,7 @@
 //! etcd's API as its clients see it, tested without etcd. `tests/etcd` compares the answers with etcd's.
 
 mod addresses;
+mod deadlines;
 mod import;
 mod large;
 mod shutdown;
