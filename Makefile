@@ -20,14 +20,18 @@ $(error ARCH=$(ARCH) works only with `make build` and `make package`)
 endif
 PACKAGED := $(CARGO_TARGET_DIR)/$(if $(CROSS),aarch64-unknown-linux-gnu/release,dist)/statehouse
 # The commits of the releases, each with a folder in tests/released.
-RELEASES := fc179f2 0bf8cdc dc1bfd4
+RELEASES := fc179f2 0bf8cdc dc1bfd4 f40e177
+LAST_RELEASE := $(lastword $(RELEASES))
 
 CARGO_TEST := cargo test --locked
 # Builds the program with the dependencies' features that tests add, so that `make test` has done it already.
 TESTED_BUILD := $(CARGO_TEST) --test cli --no-run
+TESTED := "$$CARGO_TARGET_DIR/debug/statehouse"
+WITH_TESTED := tests/harness/with-program $(TESTED)
 
-# The programs of the integration tests.
-TESTS := $(patsubst tests/%.rs,%,$(subst /main.rs,.rs,$(wildcard tests/*.rs tests/*/main.rs)))
+# The programs of the integration tests. Only its own suites build `etcd`.
+TESTS := $(filter-out etcd,$(patsubst tests/%.rs,%,$(subst /main.rs,.rs,$(wildcard tests/*.rs tests/*/main.rs))))
+NEW_SEED = $(shell shuf --input-range 1-999999 --head-count 1)
 
 .PHONY: help
 help: ## list the targets
@@ -41,6 +45,7 @@ demo: prepare ## start three nodes, upload a typed machine, kill and restart the
 # The tests in node compare speeds, so they run alone. Those in cli, cluster and lockstep often wait for timeouts and
 # elections, so they run beside the others.
 .PHONY: test
+test: export PROPTEST_RNG_SEED ?= 1
 test: build-tests ## run the tests that need no other servers, clients or languages than Rust and C
 	tests/guests/install rust c
 	$(CARGO_TEST) --test node
@@ -54,25 +59,30 @@ test: build-tests ## run the tests that need no other servers, clients or langua
 
 .PHONY: build-tests
 build-tests: prepare
-	$(CARGO_TEST) --workspace --no-run
+	$(CARGO_TEST) --workspace --tests --no-run
+
+PROJECT_SUITES := $(addprefix test-projects-,rust go python js ts c zig)
+SUITES := check-libraries lint doc test $(PROJECT_SUITES) $(RELEASES:%=test-upgrade-%) $(addprefix test-,auction \
+	system typed sqlite rust go python javascript other-guests s3 disks console deploy libraries bindings peers \
+	applications clients kubernetes races interpreter crate install package)
 
 .PHONY: test-all
-test-all: lint doc test ## run every check: lint, doc, test, and the suites below (as root; hours the first time)
-	.ci/suites --all
-	$(MAKE) test-races test-interpreter
+test-all: ## run every check and suite, and list their results (as root; hours; SUITES='test-s3 test-go' selects)
+	.ci/steps 2h $(SUITES)
 
 .PHONY: test-races
 test-races: prepare ## run the host's tests while threads pause at random (ARGS='--test cluster' selects some)
 	tests/guests/install rust c
-	tests/races/run $(ARGS)
+	CLUSTER_SEED=$(or $(CLUSTER_SEED),$(NEW_SEED)) tests/races/run $(ARGS)
 
 .PHONY: test-races-short
 test-races-short: prepare ## the part of test-races in which nodes stop, and watches and sessions move
 	tests/races/run --test cluster -- shutdown:: watches:: sessions::
 
 .PHONY: test-system
-test-system: prepare ## move money through failures, rollbacks and restores for SYSTEM_MINUTES=10, and print counts
-	SYSTEM_MINUTES=$(or $(SYSTEM_MINUTES),10) $(CARGO_TEST) --test lockstep system:: -- --nocapture
+test-system: prepare ## move money through failures, rollbacks and restores for SYSTEM_MINUTES=10, with a new seed
+	SYSTEM_MINUTES=$(or $(SYSTEM_MINUTES),10) SYSTEM_SEED=$(or $(SYSTEM_SEED),$(NEW_SEED)) \
+		$(CARGO_TEST) --test lockstep system:: -- --nocapture
 
 .PHONY: test-interpreter
 test-interpreter: prepare ## compare compiled guests with wasmtime's interpreter (compiles wasmtime again)
@@ -106,8 +116,6 @@ test-rust: prepare ## the part of test-guests for Rust
 .PHONY: test-go
 test-go: prepare ## the part for Go
 	tests/guests/install go
-	files=$$($(GO_PATH) gofmt -l src/toolchain/go guests/templates tests/cli) && [ -z "$$files" ] || \
-		{ echo "run gofmt -w on: $$files"; exit 1; }
 	. tests/guests/go-env.sh && $(GUEST_TESTS) $(OF_GO)
 
 .PHONY: test-python
@@ -127,18 +135,25 @@ test-other-guests: prepare ## the rest: Zig, C++, and tests with several languag
 	. tests/guests/go-env.sh && $(GUEST_TESTS) $(addprefix --skip ,$(OF_RUST) $(OF_GO) $(OF_PYTHON) $(OF_JAVASCRIPT))
 
 .PHONY: test-projects
-test-projects: $(addprefix test-projects-,rust go python js ts c zig) ## build and run the projects and generated clients of releases
+test-projects: $(PROJECT_SUITES) ## build and run the projects and generated clients of releases
 
 test-projects-%: prepare
 	tests/guests/install $*
 	bash -ec '. deploy/tools.sh; need zstd'
 	$(TESTED_BUILD)
-	tests/released/projects check "$$CARGO_TARGET_DIR/debug/statehouse" $*
+	$(WITH_TESTED) tests/released/projects check $(TESTED) $*
+
+.PHONY: test-languages
+test-languages: prepare ## the part of test-projects that deploys the last release's typed machines, and calls them with clients
+	tests/guests/install rust go python ts
+	bash -ec '. deploy/tools.sh; need zstd'
+	$(TESTED_BUILD)
+	$(WITH_TESTED) tests/released/projects check $(TESTED) --release $(LAST_RELEASE) \
+		$(foreach language,rust go python ts,$(language)/deploy $(language)/client) ts/application
 
 .PHONY: test-bindings
 test-bindings: ## check that the C and Go bindings in guests/templates are current
 	tests/guests/install go
-	cargo fmt --check --manifest-path guests/tools/bindings/Cargo.toml
 	$(BINDINGS) -- --check
 
 .PHONY: test-typed
@@ -146,15 +161,14 @@ test-typed: prepare ## test the libraries and clients of typed machines in four 
 	tests/guests/install rust go js python
 	mkdir -p "$$CARGO_TARGET_DIR"
 	$(TESTED_BUILD) --message-format json-render-diagnostics >"$$CARGO_TARGET_DIR/artifacts.json"
-	STATEHOUSE="$$CARGO_TARGET_DIR/debug/statehouse" STATEHOUSE_ARTIFACTS="$$CARGO_TARGET_DIR/artifacts.json" \
-		tests/typed/run $(ARGS)
+	STATEHOUSE_ARTIFACTS="$$CARGO_TARGET_DIR/artifacts.json" $(WITH_TESTED) tests/typed/run $(ARGS)
 
 .PHONY: test-sqlite
 test-sqlite: prepare ## build guests/sqlite, compare it with a native SQLite, and test it on three nodes (ARGS='-k files' selects)
 	@.ci/prepare lint
 	tests/guests/install rust c go js
 	$(TESTED_BUILD)
-	STATEHOUSE="$$CARGO_TARGET_DIR/debug/statehouse" tests/sqlite/run $(ARGS)
+	$(WITH_TESTED) tests/sqlite/run $(ARGS)
 
 .PHONY: test-peers
 test-peers: ## lint the comparison with Valkey and PostgreSQL, which is a package of its own
@@ -173,16 +187,22 @@ test-install: prepare ## install the last commit with `cargo install --git`, and
 test-applications: prepare ## deploy the auction to three nodes with TLS and users: again, interrupted, and with a fault
 	tests/guests/install js
 	$(TESTED_BUILD)
-	PATH="$${STATEHOUSE_TOOLS:-$(TOOLS)}/guests/py/bin:$$PATH" STATEHOUSE="$$CARGO_TARGET_DIR/debug/statehouse" \
-		python3 -B tests/typed/deployment.py
+	PATH="$${STATEHOUSE_TOOLS:-$(TOOLS)}/guests/py/bin:$$PATH" $(WITH_TESTED) python3 -B tests/typed/deployment.py
 
 .PHONY: test-upgrade
 test-upgrade: $(RELEASES:%=test-upgrade-%) ## upgrade a running cluster of each release node by node, and go back, under load
 
+.PHONY: test-upgrade-last
+test-upgrade-last: test-upgrade-$(LAST_RELEASE) ## the part of test-upgrade for the last release
+
 test-upgrade-%: prepare
-	tests/released/build $* "$$CARGO_TARGET_DIR/released"
+	tests/released/build $* "$(TOOLS)/released"
 	$(TESTED_BUILD)
-	tests/released/upgrade "$$CARGO_TARGET_DIR/released/$*" "$$CARGO_TARGET_DIR/debug/statehouse"
+	tests/released/upgrade "$(TOOLS)/released/$*" $(TESTED)
+
+.PHONY: build-last-release
+build-last-release: prepare
+	tests/released/build $(LAST_RELEASE) "$(TOOLS)/released"
 
 .PHONY: test-s3
 test-s3: prepare ## back up to a real S3 server (MinIO), and restore from it
@@ -195,19 +215,19 @@ test-disks: prepare ## fill small and large disks, and free them by deleting (as
 .PHONY: test-console
 test-console: prepare ## drive the console in headless Chromium
 	$(TESTED_BUILD)
-	tests/console/run "$$CARGO_TARGET_DIR/debug/statehouse"
+	$(WITH_TESTED) tests/console/run $(TESTED)
 
 .PHONY: test-auction
 test-auction: prepare ## drive examples/auction and the React hooks in headless Chromium
 	$(TESTED_BUILD)
-	tests/auction/run "$$CARGO_TARGET_DIR/debug/statehouse"
+	$(WITH_TESTED) tests/auction/run $(TESTED)
 
 .PHONY: test-deploy
 test-deploy: ## check the alerts, the dashboard, the systemd unit and the Helm chart, without a build
 	tests/deploy/check
 
 # With another level than in Cargo.toml, cargo keeps this RocksDB apart from the prebuilt one.
-SELF_CONTAINED_BUILD := ROCKSDB_COMPILE=1 CARGO_INCREMENTAL=0 $(CARGO_TEST) --test suites --no-run \
+SELF_CONTAINED_BUILD := ROCKSDB_COMPILE=1 CARGO_INCREMENTAL=0 $(CARGO_TEST) --test public_paths --no-run \
 	--config profile.dev.package.librocksdb-sys.opt-level=0
 
 .PHONY: test-package
@@ -222,7 +242,7 @@ test-libraries: prepare ## build and test projects that depend on the libraries'
 	$(TESTED_BUILD)
 	rm -rf "$$CARGO_TARGET_DIR/libraries"
 	deploy/libraries "$$CARGO_TARGET_DIR/libraries"
-	tests/deploy/libraries "$$CARGO_TARGET_DIR/debug/statehouse" "$$CARGO_TARGET_DIR/libraries" $(ARGS)
+	tests/deploy/libraries $(TESTED) "$$CARGO_TARGET_DIR/libraries" $(ARGS)
 
 .PHONY: libraries
 libraries: ## package the libraries as a wheel, an npm archive and crates in dist/libraries, without a build
@@ -249,17 +269,18 @@ bench: prepare ## run the benchmarks (criterion's reports are in target/criterio
 lint: ## check the formatting, clippy's lints, and the dependencies (licences, sources, duplicate crates)
 	@.ci/prepare lint
 	cargo fmt --check --all
-	cargo fmt --check --manifest-path benches/versus_peers/Cargo.toml
 	cargo clippy --locked --workspace --all-targets -- -D warnings
+	cargo clippy --locked --workspace --test etcd -- -D warnings
 	tests/released/check-client
 	$(TOOLS)/bin/cargo-deny --locked --workspace check --hide-inclusion-graph bans licenses sources
-	shellcheck $(addprefix .ci/,crate prepare rocksdb run suites) $(addprefix tests/released/,build check-client) \
-		tests/guests/go-env.sh tests/harness/compiler.sh tests/races/run guests/quickjs/fuzz/run \
-		guests/quickjs/build src/toolchain/rust/rustc-wrapper.sh $$(grep -lr '^#!.*bash' tests/typed)
-	shellcheck --external-sources benches/versus_peers/run tests/auction/run tests/harness/browser.sh
-	$(TOOLS)/ruff/bin/ruff check --no-cache $(addprefix tests/released/,library make projects upgrade) tests/typed/*.py \
-		tests/typed/run tests/typed/rust/run benches/figures.py benches/instances.py benches/live_delay \
-		benches/tables.py deploy/bill-of-materials
+	.ci/lint-shell
+
+.PHONY: check-libraries
+check-libraries: ## test the four libraries without a node, and lint all Python, JavaScript, Go and the guests' Rust
+	tests/typed/python/run check
+	tests/typed/go/run check
+	tests/typed/typescript/run check
+	tests/typed/rust/run check
 
 .PHONY: audit
 audit: ## look for known vulnerabilities of the dependencies (downloads their database from GitHub)

@@ -15,7 +15,7 @@ const PASSWORD = "correct horse";
 const MARKUP = "<img src=x onerror=alert(1)><b>bold</b>";
 const TIMEOUT_MS = 30_000;
 
-const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !/^STATEHOUSE_/.test(name)));
+const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !/^STATEHOUSE_(?!COMPILER)/.test(name)));
 const directory = fs.mkdtempSync(path.join(os.tmpdir(), "statehouse-console-"));
 const [nodes, faults] = [[], []];
 let browser, page, origin;

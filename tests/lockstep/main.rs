@@ -66,7 +66,7 @@ fn from_environment(name: &str) -> Option<u64> {
 async fn cycles_of_faults_lose_nothing_and_every_history_is_linearizable() {
     let _alone = alone().await;
     let cycles = from_environment("CLUSTER_CYCLES").unwrap_or(CYCLES);
-    let seed = from_environment("CLUSTER_SEED").unwrap_or_else(|| statehouse::time::seed() % 1_000_000);
+    let seed = from_environment("CLUSTER_SEED").unwrap_or(1);
     eprintln!(
         "to repeat this: CLUSTER_CYCLES={cycles} CLUSTER_SEED={seed} cargo test --test lockstep \
          cycles"

@@ -6,6 +6,7 @@
 //! why in a comment that starts with `tidy: long function:` or `tidy: long file:`, right above the function
 //! or among the file's first lines.
 
+mod ci;
 mod docs;
 mod features;
 mod interfaces;

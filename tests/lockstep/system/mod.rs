@@ -6,8 +6,8 @@
 //!
 //!     make test-system SYSTEM_MINUTES=60 SYSTEM_SEED=7
 //!
-//! continues for that time. `SYSTEM_STEPS=restore,kill` selects steps by parts of their names. The seed
-//! determines the steps and their choices; the timing of the processes is up to the operating system.
+//! continues for that time, by default with a new seed. `SYSTEM_STEPS=restore,kill` selects steps by parts of
+//! their names. The seed determines the steps and their choices; the timing is up to the operating system.
 //!
 //! To add a feature, write a function like those in `remedies`, and list it in [`STEPS`].
 //!
@@ -62,6 +62,9 @@ const STEPS: &[Step] = &[
     ("restore a backup", remedies::restore_backup),
     ("restore an archive", remedies::restore_archive),
 ];
+
+/// The seed of `make test`. It found an archive that ended where a former leader had applied the log.
+const SEED: u64 = 197_103;
 
 const MACHINES: [&str; 4] = ["north", "east", "south", "west"];
 /// The coins with which each machine begins.
@@ -193,7 +196,7 @@ impl Drop for Report {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_total_is_exact_or_differs_as_announced() {
     let _alone = alone().await;
-    let seed = from_environment("SYSTEM_SEED").unwrap_or_else(|| statehouse::time::seed() % 1_000_000);
+    let seed = from_environment("SYSTEM_SEED").unwrap_or(SEED);
     let minutes = from_environment("SYSTEM_MINUTES").unwrap_or(0);
     let parts = std::env::var("SYSTEM_STEPS").unwrap_or_default();
     let mut steps = STEPS.to_vec();
