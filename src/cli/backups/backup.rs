@@ -96,7 +96,10 @@ impl Backup {
         let schedule =
             Schedule { options, every: Duration::from_millis(every_ms), archive_log: self.archive_log };
         let report = |event: ScheduleEvent| match event {
-            ScheduleEvent::StandingBy => output::notice("another program takes these backups; standing by"),
+            ScheduleEvent::StandingBy => output::notice(
+                "another program takes these backups; standing by. If it was killed, its lock expires within \
+                 a minute",
+            ),
             ScheduleEvent::Resumed(last) => output::notice(format_args!("the last backup is {}", last.id())),
             // Backups continue if nobody reads the output.
             ScheduleEvent::Saved(summary) => drop(print(global, &repository, summary)),

@@ -74,6 +74,11 @@ pub async fn locked<T>(
     result.and_then(|done| released.map(|()| done))
 }
 
+/// Whether another holder has a lock, or has left it behind.
+pub async fn is_taken(objects: &Objects, (lock, holder): (&str, u64)) -> Result<bool, Error> {
+    Ok(contenders(objects, lock).await?.iter().any(|(name, _)| *name != object(lock, holder)))
+}
+
 /// Releases a lock whose work was dropped.
 pub async fn release(objects: &Objects, (lock, holder): (&str, u64)) -> Result<(), Error> {
     objects.delete(&object(lock, holder)).await

@@ -12,6 +12,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::BackupEndpoint;
@@ -30,6 +31,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between its attempts to do so.
 const STOP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a schedule that has given up may take to release its locks.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// When to take backups.
 #[derive(Clone, Debug)]
@@ -101,7 +104,8 @@ impl Schedule {
         (holder, repository.location(), &self.options.machine).hash(&mut hasher);
         let route = Route { cluster, repository, options: &self.options, holder: hasher.finish(), report };
         let (stopping, is_in_charge) = (watch::Sender::new(false), AtomicBool::new(false));
-        let worker = ScheduleWorker { schedule: self, route, holder, stopping, is_in_charge };
+        let worker =
+            ScheduleWorker { schedule: self, route, holder, stopping, is_in_charge, lock: Mutex::default() };
         let stopped = async {
             stop.await;
             worker.stopping.send_replace(true);
@@ -109,16 +113,22 @@ impl Schedule {
                 return Ok(());
             }
             tokio::time::sleep(STOP_TIMEOUT).await;
+            let location = repository.location();
             Err(Error::DeadlineExceeded(format!(
-                "the cluster or {} did not answer within {STOP_TIMEOUT:?}, or a machine has no majority: \
-                 `statehouse backup --list` shows the times that can be restored",
-                repository.location()
+                "the cluster or {location} did not answer within {STOP_TIMEOUT:?}, or a machine has no \
+                 majority: see `statehouse doctor`, and `statehouse backup {location} --list` for the times \
+                 that can be restored"
             )))
         };
-        tokio::select! {
+        let result = tokio::select! {
             result = Box::pin(worker.run()) => result,
             result = stopped => result,
+        };
+        if result.is_err() {
+            // Locks that remain expire after a minute.
+            let _ = tokio::time::timeout(RELEASE_TIMEOUT, worker.release_locks()).await;
         }
+        result
     }
 }
 
@@ -130,6 +140,8 @@ struct ScheduleWorker<'a, C> {
     stopping: watch::Sender<bool>,
     /// Whether a stop waits for the worker: it has the lock, or its archive has fallen behind by a failure.
     is_in_charge: AtomicBool,
+    /// The name of the schedule's lock, once the cluster is known.
+    lock: Mutex<Option<String>>,
 }
 
 impl<C: BackupEndpoint> ScheduleWorker<'_, C> {
@@ -137,10 +149,7 @@ impl<C: BackupEndpoint> ScheduleWorker<'_, C> {
         let mut scrubber = Scrubber::new();
         loop {
             match self.attempt(&mut scrubber).await {
-                Err(Error::AlreadyExists(_)) if !*self.stopping.borrow() => {
-                    self.is_in_charge.store(false, Ordering::Relaxed);
-                    (self.route.report)(ScheduleEvent::StandingBy)
-                }
+                Err(Error::AlreadyExists(_)) if !*self.stopping.borrow() => {}
                 Err(why) if !*self.stopping.borrow() => {
                     (self.route.report)(ScheduleEvent::Failed(&why));
                     self.is_in_charge.store(self.schedule.archive_log, Ordering::Relaxed);
@@ -150,6 +159,13 @@ impl<C: BackupEndpoint> ScheduleWorker<'_, C> {
                 stopped => return stopped,
             }
         }
+    }
+
+    /// Lets another program take over at once from work that was dropped.
+    async fn release_locks(&self) -> Result<(), Error> {
+        let Some(lock) = self.lock.lock().take() else { return Ok(()) };
+        lock::release(&self.route.repository.objects, (&lock, self.holder)).await?;
+        lock::release(&self.route.repository.objects, (lock::WRITE, self.route.holder)).await
     }
 
     async fn stopped(&self) {
@@ -163,6 +179,11 @@ impl<C: BackupEndpoint> ScheduleWorker<'_, C> {
             self.route.hold_for_takeover(&series).await?;
         }
         let (lock, work) = (lock::of_schedule(&series), Box::pin(self.work(&series, scrubber)));
+        *self.lock.lock() = Some(lock.clone());
+        if lock::is_taken(&self.route.repository.objects, (&lock, self.holder)).await? {
+            self.is_in_charge.store(false, Ordering::Relaxed);
+            (self.route.report)(ScheduleEvent::StandingBy);
+        }
         locked(&self.route.repository.objects, (&lock, self.holder), work).await
     }
 

@@ -60,7 +60,6 @@ fn check_stop_at_a_former_leader(idle_machines: u64) {
     thaw(&b);
     // On a busy computer, the node may not catch up in time.
     if !wait(&mut stopped.0.0).success() && !is_covered(&location, &acknowledged) {
-        expire_locks(&location);
         drop(archiver(&b, &location));
     }
     assert!(is_covered(&location, &acknowledged));
@@ -96,6 +95,7 @@ fn check_lost_majority(idle_machines: u64) {
     stopped.signal(Signal::TERM);
     assert_eq!(wait(&mut stopped.0.0).code(), Some(1));
     assert!(!is_covered(&location, &lost));
+    assert_eq!(files(&format!("{location}/locks")), [""; 0], "the next archiver need not wait");
     offline(&["restore", &location, "--data-dir", &path(root.path(), "d"), "--name", "d"]).ok();
     assert_eq!(start(root.path(), "d", &[]).run(["apply", "sum", "0"]).ok(), "5");
 }
@@ -119,6 +119,26 @@ fn an_archiver_lets_many_idle_machines_sleep() {
     WAIT.until("the machines are asleep right after a round", || {
         wait_covered(&location, &moment());
         metric(&a, "groups_asleep") >= IDLE_MACHINES
+    });
+}
+
+#[test]
+fn an_archiver_leaves_a_frozen_node_before_its_connection_ends() {
+    let root = directory();
+    let [a, b, _c] = led_by_b(root.path());
+    let endpoints = format!("{},{}", b.client, a.client);
+    // An unanswered ping ends a connection only after 30 s. A busy computer gets further attempts.
+    WAIT.until("the period grows soon after the freeze", || {
+        b.signal(Signal::CONT);
+        let backups = directory();
+        let location = path(backups.path(), "backups");
+        let archive = ["--endpoints", &endpoints, "backup", &location, "--every", "1h", "--archive-log"];
+        let _archiver = Background::start(program().args(archive));
+        wait_covered(&location, &moment());
+        let frozen = std::time::Instant::now();
+        b.signal(Signal::STOP);
+        wait_covered(&location, &moment());
+        frozen.elapsed() < Duration::from_secs(24)
     });
 }
 
