@@ -198,6 +198,8 @@ fn restore_cluster(system: &mut System, saved: &Saved) {
     system.customers.stop();
     system.cluster.kill(&system.cluster.running());
     system.cluster.with_data().into_iter().for_each(|node| system.cluster.empty(node));
+    // A partition that began before the backup would keep a new node from joining (seed 753403).
+    system.cluster.links.heal();
     let restore = format!("restore backups {}", saved.point);
     if system.one_in(2) {
         let name = system.cluster.name(0);
