@@ -3,6 +3,8 @@
 //! An archiver took the applied index of a former leader for the end of the log. It listed a period as
 //! restorable, and the restore lacked acknowledged commands. Now a majority confirms the end.
 
+use statehouse::Client;
+use statehouse::backup::{BackupEndpoint, ExportStep};
 use statehouse::proto::etcd::etcdserverpb::SnapshotRequest;
 use statehouse::proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 
@@ -122,24 +124,16 @@ fn an_archiver_lets_many_idle_machines_sleep() {
     });
 }
 
-#[test]
-fn an_archiver_leaves_a_frozen_node_before_its_connection_ends() {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_step_of_an_archiver_leaves_a_frozen_node() {
     let root = directory();
     let [a, b, _c] = led_by_b(root.path());
-    let endpoints = format!("{},{}", b.client, a.client);
-    // An unanswered ping ends a connection only after 30 s. A busy computer gets further attempts.
-    WAIT.until("the period grows soon after the freeze", || {
-        b.signal(Signal::CONT);
-        let backups = directory();
-        let location = path(backups.path(), "backups");
-        let archive = ["--endpoints", &endpoints, "backup", &location, "--every", "1h", "--archive-log"];
-        let _archiver = Background::start(program().args(archive));
-        wait_covered(&location, &moment());
-        let frozen = std::time::Instant::now();
-        b.signal(Signal::STOP);
-        wait_covered(&location, &moment());
-        frozen.elapsed() < Duration::from_secs(24)
-    });
+    // An unanswered ping would end the connection only after 30 s.
+    let client = Client::new([b.client.as_str(), &a.client]).unwrap().with_timeout(Duration::from_secs(20));
+    client.status().await.unwrap();
+    depose(&b, &a);
+    let described = client.export(ExportStep::Describe(Default::default())).await.unwrap();
+    assert_eq!(described.manifest.unwrap().machines[0].name, "kv");
 }
 
 #[test]
