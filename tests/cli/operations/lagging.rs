@@ -153,7 +153,7 @@ fn a_node_that_lags_deletes_the_present_machine_of_a_name() {
     let [a, b, _c] = led_by_b(root.path());
     depose(&b, &a);
     a.run(["machine", "delete", "kv", "--yes"]).ok();
-    a.run(["machine", "create", "kv", "--module", "builtin:kv", "--replicas", "1"]).ok();
+    a.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
     let deletion = Background::start(&mut b.command(["machine", "delete", "kv", "--yes"]));
     thaw(&b);
     deletion.succeeds();
