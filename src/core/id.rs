@@ -148,8 +148,12 @@ impl ClusterVersion {
     /// From this one on, a cluster can have end users, anonymous callers and the right `call`.
     #[doc(hidden)]
     pub const END_USERS: ClusterVersion = ClusterVersion(9);
+    /// From this one on, nodes exchange their clocks and the speed of their disks, and a machine's time can
+    /// be moved.
+    #[doc(hidden)]
+    pub const AGREED_TIME: ClusterVersion = ClusterVersion(10);
     /// The newest one that this build supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::ISOLATION;
+    pub const NEWEST: ClusterVersion = ClusterVersion::AGREED_TIME;
 
     /// The version that another node reports as the newest that it supports. The first release reports none.
     pub fn reported(number: u64) -> ClusterVersion {

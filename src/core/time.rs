@@ -40,7 +40,7 @@ impl Clock {
 }
 
 /// The wall clock's offset from the timestamp of a batch, for restores to a time of day. The two differ once
-/// a computer's clock was corrected, because the log's clock does not jump.
+/// a computer's clock was corrected, because the log's clock does not go back by itself.
 ///
 /// It is encoded as a further field of the batch, which machines do not decode.
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -53,9 +53,9 @@ impl WallOffset {
     /// Smaller offsets are noise, and are not recorded.
     const MIN_MS: u64 = 10;
 
-    /// Adds the offset to an encoded batch with the timestamp `stamp_ms`.
+    /// Adds the offset to an encoded batch with the timestamp `stamp_ms`, unless the time of day is unknown.
     pub fn append(batch: &mut Vec<u8>, stamp_ms: u64, now: Now) {
-        if now.wall_ms.abs_diff(stamp_ms) >= WallOffset::MIN_MS {
+        if now.wall_ms > 0 && now.wall_ms.abs_diff(stamp_ms) >= WallOffset::MIN_MS {
             let field = WallOffset { offset_ms: now.wall_ms.wrapping_sub(stamp_ms) as i64 }.encode_to_vec();
             batch.reserve_exact(field.len());
             batch.extend(field);

@@ -220,6 +220,7 @@ impl Explanation {
                 Some(Act::Version(version)) => match version.step {
                     Some(VersionAct::Create(_)) => "create",
                     Some(VersionAct::Seed(_) | VersionAct::Isolate(_)) => "configure",
+                    Some(VersionAct::StepClock(_)) => "step the clock",
                     Some(VersionAct::CrashedQueries(_)) => "crashed queries",
                     Some(VersionAct::Tripwire(_)) => "check data",
                     Some(VersionAct::Upgrade(_)) => "upgrade",

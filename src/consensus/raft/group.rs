@@ -15,6 +15,7 @@ use super::leader_lease::{LeaderLease, VotePromise};
 use crate::entry::{Entry, LogWrite, Membership};
 use crate::id::{GroupId, Index, LogTime, NodeId, ReplicaId, Term};
 use crate::machine::batch::{Batch, Operation};
+use crate::machine::clock_step::ClockStep;
 use crate::raft::config::{MultiRaftConfig, StepContext};
 use crate::raft::group::election::ElectionTimeout;
 use crate::raft::group::read::Reads;
@@ -415,11 +416,14 @@ impl Group {
         if !self.leads() || self.node.raft.lead_transferee.is_some() {
             return;
         }
-        while let Some(batch) = self.proposals.next_batch(free > 0) {
+        while let Some(mut batch) = self.proposals.next_batch(free > 0) {
             free = free.saturating_sub(1);
             let (index, term) = (Index(self.node.raft.raft_log.last_index() + 1), Term(self.node.raft.term));
             let held_bytes = batch.held_bytes();
             self.proposals.sent(index, term, batch.ids.clone(), held_bytes);
+            if let Some(step) = ClockStep::among(&mut batch.operations) {
+                self.clock.step(step, index, context.now);
+            }
             let begins_term = self.clock.is_fresh();
             let time_ms = self.clock.stamp(context.now).0;
             let version = context.config.version.0;
@@ -520,8 +524,8 @@ impl Group {
             if let Some(&to) = self.nodes.get(&to)
                 && let Some(mut message) = from_engine_message(message)
             {
-                if let PeerBody::ReadIndexReply { time, .. } = &mut message.body {
-                    *time = self.log_time(context.now).unwrap_or_default();
+                if let PeerBody::ReadIndexReply { index, time, .. } = &mut message.body {
+                    *time = self.time_at(*index, context.now).unwrap_or_default();
                 }
                 self.send_or_hold(PeerOut { to, group: self.id, message }, context);
             }
@@ -684,6 +688,11 @@ impl Group {
     /// The time of the log clock, if this replica leads.
     pub(in crate::raft) fn log_time(&self, now: Now) -> Option<LogTime> {
         (self.leads() && self.clock.term().0 == self.node.raft.term).then(|| self.clock.read(now))
+    }
+
+    /// The same for a read at `index`.
+    fn time_at(&self, index: Index, now: Now) -> Option<LogTime> {
+        self.log_time(now).map(|_| self.clock.read_at(index, now))
     }
 
     /// The full status of the group.

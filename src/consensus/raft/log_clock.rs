@@ -1,9 +1,13 @@
 //! The log clock: timestamps of batches, which decide when leases expire.
 //!
 //! Within a term it runs on the leader's monotonic clock, so that a stepped wall clock expires no lease. At
-//! the start of a term it catches up with wall time. It never goes below the previous timestamp.
+//! the start of a term it catches up with wall time. Otherwise only a [`ClockStep`] makes it jump, or
+//! go below the previous timestamp.
+//!
+//! The wall time that a node passes in is the cluster's, and 0 while that is unknown.
 
-use crate::id::{LogTime, Term};
+use crate::id::{Index, LogTime, Term};
+use crate::machine::clock_step::ClockStep;
 use crate::time::Now;
 
 /// The log clock of one group, while this replica leads.
@@ -19,6 +23,8 @@ pub(super) struct LogClock {
     last_ms: u64,
     /// Whether a batch of this term has a timestamp.
     stamped: bool,
+    /// The index of the last step of this term, and the time before it.
+    last_step: (Index, LogTime),
 }
 
 impl LogClock {
@@ -35,6 +41,7 @@ impl LogClock {
             start_monotonic_ms: now.monotonic_ms,
             last_ms: last.0,
             stamped: false,
+            last_step: Default::default(),
         };
     }
 
@@ -42,6 +49,19 @@ impl LogClock {
     pub(super) fn read(&self, now: Now) -> LogTime {
         let run_ms = now.monotonic_ms.saturating_sub(self.start_monotonic_ms);
         LogTime(self.last_ms.max(self.start_ms.saturating_add(run_ms)))
+    }
+
+    /// The time for a read at `index`. A state before a step must not be read with the time after it.
+    pub(super) fn read_at(&self, index: Index, now: Now) -> LogTime {
+        if index < self.last_step.0 { self.last_step.1 } else { self.read(now) }
+    }
+
+    /// Jumps to the wall time as far as `step` allows, for the batch at `index`. Fills in the step's times.
+    pub(super) fn step(&mut self, step: &mut ClockStep, index: Index, now: Now) {
+        let from = self.read(now);
+        let to_ms = if step.may_rewind && now.wall_ms > 0 { now.wall_ms } else { now.wall_ms.max(from.0) };
+        (step.from_ms, step.to_ms, self.last_step) = (from.0, to_ms, (index, from));
+        (self.start_ms, self.last_ms, self.start_monotonic_ms) = (to_ms, to_ms, now.monotonic_ms);
     }
 
     /// The timestamp for a new batch.
@@ -73,6 +93,21 @@ mod tests {
         assert_eq!(clock.stamp(at(10, 1_000)), LogTime(1_000));
         assert_eq!(clock.stamp(at(25, 900_000)), LogTime(1_015), "a jump ahead");
         assert_eq!(clock.stamp(at(30, 3)), LogTime(1_020), "a jump back");
+    }
+
+    #[test]
+    fn a_step_goes_back_only_if_it_may_and_the_time_is_known() {
+        for (may_rewind, wall_ms, to_ms) in
+            [(false, 9_000, 9_000), (false, 7, 1_010), (true, 7, 7), (true, 0, 1_010)]
+        {
+            let (mut clock, mut step) =
+                (LogClock::default(), ClockStep { may_rewind, ..ClockStep::default() });
+            clock.start(Term(1), at(0, 1_000), LogTime(900));
+            clock.step(&mut step, Index(5), at(10, wall_ms));
+            assert_eq!((step.from_ms, step.to_ms), (1_010, to_ms));
+            assert_eq!(clock.stamp(at(12, 0)), LogTime(to_ms + 2));
+            assert_eq!([4, 5].map(|index| clock.read_at(Index(index), at(12, 0)).0), [1_010, to_ms + 2]);
+        }
     }
 
     #[test]

@@ -222,6 +222,8 @@ pub(super) struct BatchRun<'a> {
     pub(super) module: Option<Digest>,
     /// Whether the batch has one operation.
     pub(super) is_alone: bool,
+    /// Whether it is the first batch of its leader's term.
+    pub(super) begins_term: bool,
     pub(super) revision: Revision,
     pub(super) history_first: Revision,
     pub(super) settings: Settings,
@@ -264,6 +266,7 @@ impl<'a> BatchRun<'a> {
             version: ClusterVersion(batch.version),
             module: applied_state.module,
             is_alone: batch.operations.len() == 1,
+            begins_term: batch.begins_term,
             revision: applied_state.revision,
             history_first: applied_state.history_first,
             settings: applied_state.settings,

@@ -156,6 +156,7 @@ impl Handling {
                         VersionAct::Rollback(_)
                             | VersionAct::Seed(_)
                             | VersionAct::Tripwire(_)
+                            | VersionAct::StepClock(_)
                             | VersionAct::Upgrade(_)
                     )
                 );

@@ -115,7 +115,7 @@ impl BatchRun<'_> {
         Ok(done())
     }
 
-    fn keys(&mut self) -> KeyRows<'_> {
+    pub(super) fn keys(&mut self) -> KeyRows<'_> {
         let (now_ms, ttl_ms) = (self.time_ms, self.settings.in_force().idempotency_ttl_ms);
         KeyRows { overlay: self.host_rows().0, now_ms, ttl_ms }
     }

@@ -180,6 +180,15 @@ pub fn put_off(overlay: &mut Overlay, id: u64, lease: &Lease, due_ms: u64) {
     write(overlay, id, &Lease { due_ms, ..*lease });
 }
 
+/// Changes the times of all leases, in a batch that has written none.
+pub(super) fn shift_all(overlay: &mut Overlay, shift: impl Fn(u64) -> u64) -> Result<(), Fault> {
+    for id in ids_after(overlay.base(), 0, usize::MAX)? {
+        let lease = find(overlay, id)?.ok_or_else(damaged)?;
+        put_off(overlay, id, &Lease { deadline_ms: shift(lease.deadline_ms), ..lease }, shift(lease.due_ms));
+    }
+    Ok(())
+}
+
 /// Removes a lease with all its rows. Returns the keys that were attached, in key order.
 pub fn remove(
     overlay: &mut Overlay,

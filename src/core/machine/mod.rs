@@ -21,6 +21,7 @@
 //! - [`versions`]: the history of upgrades, the state before the last one, rollbacks and guards
 //! - `random`: the secret seed of random numbers; `isolation`: a fresh instance for every call
 //! - `indexing`: inputs that wait for an index; `table_editor`: the user of `statehouse table`
+//! - `clock_step`: moves a machine's time forward or back
 //! - `principal`: the kind, name, roles and claims of a caller
 //! - [`guest`]: the interface to a running component; `wasm` implements it, tests have their own
 //! - [`view`]: the state that a batch starts from; `storage` implements it; `sort_key`: compares its keys
@@ -31,6 +32,7 @@ pub mod apply;
 pub mod batch;
 pub mod call;
 pub mod chain;
+pub mod clock_step;
 pub mod crashes;
 pub mod event;
 pub mod failed_inputs;

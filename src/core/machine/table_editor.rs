@@ -19,6 +19,14 @@ pub fn editor_of(user: &str) -> Option<&str> {
     user.strip_prefix(USER)?.strip_prefix(':')
 }
 
+/// The start of the command that deletes rows.
+pub const DELETION: &str = r#"{"$delete":"#;
+
+/// Whether a command is a manager's deletion of rows.
+pub fn is_deletion(user: &str, command: &[u8]) -> bool {
+    editor_of(user).is_some() && command.starts_with(DELETION.as_bytes())
+}
+
 /// The name of any user, for people.
 pub fn shown(user: &str) -> Cow<'_, str> {
     match editor_of(user).or((user == USER).then_some("")) {

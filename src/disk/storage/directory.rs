@@ -37,9 +37,10 @@ use crate::id::{ClusterVersion, NodeId};
 /// 4: the same, in a cluster whose version was raised: its logs have entries that earlier releases would
 /// apply wrongly. A directory gets format 4 when its node learns of the version; until then, those releases
 /// open it. 5: likewise, from cluster version 7 on. 6: from version 8 on. 7: from version 9 on.
+/// 8: from version 10 on.
 const FORMAT: u32 = 3;
 /// The newest format that this version reads.
-const FORMAT_MAX: u32 = 7;
+const FORMAT_MAX: u32 = 8;
 /// The oldest format that this version reads. Opening such a directory raises it to [`FORMAT`].
 const FORMAT_MIN: u32 = 2;
 
@@ -140,7 +141,9 @@ impl FormatUpgrade {
     /// Writes the format of a raised `version` durably. Releases that support it still open the directory.
     #[doc(hidden)]
     pub fn write_for(&self, version: ClusterVersion) -> Result<(), DirectoryError> {
-        let format = if version >= ClusterVersion::SECRET_SEEDS {
+        let format = if version >= ClusterVersion::AGREED_TIME {
+            8
+        } else if version >= ClusterVersion::SECRET_SEEDS {
             7
         } else if version >= ClusterVersion::IDEMPOTENCY_KEYS {
             6

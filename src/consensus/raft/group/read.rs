@@ -218,7 +218,7 @@ impl Group {
         if self.leads() && round.leads_in == term {
             self.lease.extend(term, round.issued_ms, context.config.lease_ms());
         }
-        let time = self.log_time(context.now).unwrap_or(round.time);
+        let time = self.time_at(index, context.now).unwrap_or(round.time);
         let ids = round.ids();
         #[cfg(test)]
         let ids = match context.config.bug {
@@ -231,7 +231,7 @@ impl Group {
     /// The read index of a leader that is confirmed.
     fn read_point(&self, now: Now) -> ReadPoint {
         let index = Index(self.node.raft.raft_log.committed);
-        ReadPoint { index, time: self.log_time(now).unwrap_or_default() }
+        ReadPoint { index, time: self.time_at(index, now).unwrap_or_default() }
     }
 
     pub(super) fn answer(

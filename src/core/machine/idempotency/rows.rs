@@ -8,7 +8,7 @@
 //! | `c` | both ends of the queue |
 //! | `b` name | the bytes that the keys of a user take |
 //!
-//! The id is the hash of the user and the key. The log's clock never goes back, so the expired keys are at
+//! The id is the hash of the user and the key. The times of keys never go back, so the expired keys are at
 //! the front of the queue. No batch scans rows, because deleted rows slow a scan until they are compacted.
 //!
 //! From cluster version 9 on, keys are *compact*: hashes are shortened, all spellings have one id, and the
@@ -112,6 +112,10 @@ pub(crate) struct KeyQueue {
     /// cluster's version.
     #[prost(uint64, optional, tag = "4")]
     pub compact_from: Option<u64>,
+    /// How far the machine's time has gone back since the queue began. The times of its keys are the log's
+    /// plus this. From cluster version 10 on.
+    #[prost(uint64, tag = "5")]
+    pub rewound_ms: u64,
 }
 
 /// A command and its key, with their hashes.
@@ -161,7 +165,7 @@ impl OpenEntry {
 }
 
 /// The keys of a machine, at the time of a batch.
-pub(super) struct KeyRows<'o> {
+pub(in crate::machine) struct KeyRows<'o> {
     pub overlay: &'o mut Overlay,
     pub now_ms: u64,
     pub ttl_ms: u64,
@@ -174,12 +178,17 @@ impl KeyRows<'_> {
         let empty = KeyQueue { oldest_ms: self.now_ms, ..KeyQueue::default() };
         let mut queue = self.expire(EXPIRY_FACTOR * commands_left)?.unwrap_or(empty);
         queue.compact_from = queue.compact_from.or(is_compact.then_some(queue.end));
-        let entry = QueueEntry { used_ms: self.now_ms, user: user.to_owned(), ..QueueEntry::default() };
+        let used_ms = self.now_ms + queue.rewound_ms;
+        let entry = QueueEntry { used_ms, user: user.to_owned(), ..QueueEntry::default() };
         Ok(OpenEntry { entry, queue, queued_bytes: self.bytes_of(user)?, commands_left })
     }
 
     /// The record of a key that has not expired.
-    pub fn find(&mut self, open: &mut OpenEntry, call: &KeyedCall) -> Result<Option<KeyRecord>, Fault> {
+    pub(super) fn find(
+        &mut self,
+        open: &mut OpenEntry,
+        call: &KeyedCall,
+    ) -> Result<Option<KeyRecord>, Fault> {
         let mut found = self.live_record(open, &call.row)?;
         let has_earlier_keys = open.queue.compact_from.is_some_and(|from| open.queue.front < from);
         if has_earlier_keys {
@@ -195,7 +204,7 @@ impl KeyRows<'_> {
     /// Reads a record. An expired one is deleted, with the other keys of its entry, which are as old.
     fn live_record(&mut self, open: &mut OpenEntry, row: &[u8]) -> Result<Option<KeyRecord>, Fault> {
         let Some(record) = self.read::<KeyRecord>(row)? else { return Ok(None) };
-        if !self.has_expired(record.used_ms) {
+        if !self.has_expired(record.used_ms, &open.queue) {
             return Ok(Some(record));
         }
         let entry = self.read(&entry_key(record.position))?.ok_or_else(damaged)?;
@@ -204,7 +213,7 @@ impl KeyRows<'_> {
         Ok(None)
     }
 
-    pub fn insert(&mut self, open: &mut OpenEntry, call: KeyedCall, first: &OutcomeAt) {
+    pub(super) fn insert(&mut self, open: &mut OpenEntry, call: KeyedCall, first: &OutcomeAt) {
         let answer_bytes = match &first.outcome {
             Outcome::Ok(answer) => answer.len(),
             Outcome::Refused(refusal) => refusal.message.len(),
@@ -219,7 +228,7 @@ impl KeyRows<'_> {
         let stored = |hash: Hash| hash.as_bytes()[..hash_bytes].to_vec();
         let record = KeyRecord {
             command_hash: stored(call.command_hash),
-            used_ms: self.now_ms,
+            used_ms: open.entry.used_ms,
             position: open.queue.end,
             outcome: OutcomeRow::of(first),
             fingerprint: call.key.fingerprint.map(stored),
@@ -240,13 +249,15 @@ impl KeyRows<'_> {
     /// positions. Returns the queue that is left.
     pub fn expire(&mut self, keys: usize) -> Result<Option<KeyQueue>, Fault> {
         let before = self.read::<KeyQueue>(QUEUE_KEY)?;
-        let Some(mut queue) = before.filter(|it| self.has_expired(it.oldest_ms)) else { return Ok(before) };
+        let Some(mut queue) = before.filter(|it| self.has_expired(it.oldest_ms, it)) else {
+            return Ok(before);
+        };
         let mut passed = 0;
         while queue.front < queue.end && passed < keys {
             let entry = self.read::<QueueEntry>(&entry_key(queue.front))?;
             if let Some(entry) = &entry {
                 queue.oldest_ms = entry.used_ms;
-                if !self.has_expired(entry.used_ms) {
+                if !self.has_expired(entry.used_ms, &queue) {
                     break;
                 }
                 self.remove(queue.front, entry)?;
@@ -257,6 +268,14 @@ impl KeyRows<'_> {
         let left = (queue.front < queue.end).then_some(queue);
         self.write(QUEUE_KEY.to_vec(), left);
         Ok(left)
+    }
+
+    /// Lets all keys keep their age while the machine's time goes back.
+    pub fn rewind(&mut self, by_ms: u64) -> Result<(), Fault> {
+        if let Some(queue) = self.read::<KeyQueue>(QUEUE_KEY)? {
+            self.write(QUEUE_KEY.to_vec(), Some(KeyQueue { rewound_ms: queue.rewound_ms + by_ms, ..queue }));
+        }
+        Ok(())
     }
 
     fn remove(&mut self, position: u64, entry: &QueueEntry) -> Result<(), Fault> {
@@ -271,8 +290,8 @@ impl KeyRows<'_> {
         Ok(self.read(&user_key(user))?.unwrap_or_default())
     }
 
-    fn has_expired(&self, used_ms: u64) -> bool {
-        used_ms.saturating_add(self.ttl_ms) <= self.now_ms
+    fn has_expired(&self, used_ms: u64, queue: &KeyQueue) -> bool {
+        used_ms.saturating_add(self.ttl_ms) <= self.now_ms + queue.rewound_ms
     }
 
     fn read<M: Message + Default>(&self, key: &[u8]) -> Result<Option<M>, Fault> {
@@ -292,7 +311,8 @@ pub fn is_read_once(key: &[u8]) -> bool {
 
 /// A time before which no key was first used; `None` if there are no keys.
 pub(super) fn oldest_ms(view: &dyn View) -> Result<Option<u64>, Fault> {
-    view.get(Table::Leases, QUEUE_KEY)?.map(|row| Ok(decode::<KeyQueue>(&*row)?.oldest_ms)).transpose()
+    let queue = view.get(Table::Leases, QUEUE_KEY)?.map(|row| decode::<KeyQueue>(&*row)).transpose()?;
+    Ok(queue.map(|queue| queue.oldest_ms.saturating_sub(queue.rewound_ms)))
 }
 
 /// The record of a key, even if it has expired.

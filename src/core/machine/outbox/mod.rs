@@ -10,7 +10,7 @@
 //!
 //! # Layout
 //! - `entry`: the entries and their outcomes; `rows`: their storage, and the leader's reads
-//! - `calls`: the contract's interface `messages`
+//! - `calls`: the contract's interface `messages`; `rewind`: follows the machine's time back
 //! - `steps`: the operations that fire timers, end messages and webhooks, and serve operators
 //! - `budget`: limits their work in a batch; `ticks`: reports repeating timers that are refused
 //! - `inbox`: the receiver's side of messages; `chain`: counts messages that cause each other
@@ -23,6 +23,7 @@ mod chain;
 mod entry;
 mod inbox;
 mod numbers;
+mod rewind;
 mod rows;
 mod steps;
 mod ticks;

@@ -134,7 +134,7 @@ impl BatchRun<'_> {
         })
     }
 
-    fn outbox(&mut self) -> Outbox<'_> {
+    pub(super) fn outbox(&mut self) -> Outbox<'_> {
         let (now_ms, version) = (self.time_ms, self.version);
         Outbox { overlay: self.host_rows().0, now_ms, version }
     }

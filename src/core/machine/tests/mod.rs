@@ -31,6 +31,7 @@ macro_rules! scripts {
 
 scripts! {
     savepoints
+    clock_steps
     traps
     exhaustion
     creation

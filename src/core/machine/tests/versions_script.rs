@@ -6,6 +6,7 @@
 //! | `!rollback MODULE INDEX`, `!rollback-state …`, `!rollback-guard …` | `INDEX` names the last change |
 //! | `!tripwire PREFIX PART`, `!tripwire outbox PART` | a rollback names its index as a third number |
 //! | `!checked-upgrade MODULE PRESENT TRIPWIRE: ACTIONS` | an upgrade with conditions |
+//! | `!step-clock FROM TO` | moves the machine's time |
 //! | `!edit ACTIONS` | a command of `statehouse table` |
 //! | `!confirm`, `!continue`, `!crashed-queries INDEX COUNT` | the other steps |
 //! | `!crashed-queries INDEX: USERS` | a crashed query of each user |
@@ -16,6 +17,7 @@ use prost::Message;
 use super::script::sent_by;
 use crate::id::Digest;
 use crate::machine::batch::{Act, Operation, Upgrade};
+use crate::machine::clock_step::ClockStep;
 use crate::machine::outcome::Outcome;
 use crate::machine::scripted_guest::{short, text_of};
 use crate::machine::table_editor;
@@ -59,6 +61,9 @@ pub(super) fn operation(name: &str, rest: &str) -> Option<Operation> {
             Operation { user: table_editor::user_for("ann"), ..Operation::command(rest.to_owned().into()) }
         }
         ("!seed", &[byte]) => VersionAct::Seed(module(byte)).into(),
+        ("!step-clock", &[from_ms, to_ms]) => {
+            VersionAct::StepClock(ClockStep { from_ms, to_ms, may_rewind: true }).into()
+        }
         ("!isolate", &[flag]) => VersionAct::Isolate(flag == 1).into(),
         ("!crashed-queries", &[last_index, count]) => VersionAct::CrashedQueries(CrashedQueries {
             last_index,

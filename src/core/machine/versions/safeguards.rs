@@ -5,6 +5,7 @@ use prost::Message;
 use super::decode;
 use super::tripwire::Tripwire;
 use crate::error::Fault;
+use crate::machine::clock_step::ClockStep;
 use crate::machine::overlay::{Overlay, Write};
 use crate::machine::view::{Table, View};
 
@@ -186,6 +187,14 @@ impl Safeguards {
         if self.kept_at(now_ms).is_none() {
             self.discard_state();
         }
+    }
+
+    /// Follows the machine's time back.
+    pub(in crate::machine) fn rewind(&mut self, step: &ClockStep) {
+        self.expire(step.from_ms);
+        self.tripwire = None;
+        self.guard = self.guard.map(|guard| Guard { until_ms: step.shift(guard.until_ms), ..guard });
+        self.discard_state();
     }
 
     /// Gives up the kept state. Later steps delete its rows.

@@ -13,6 +13,7 @@ use crate::error::Fault;
 use crate::id::{ClusterVersion, Digest};
 use crate::machine::apply::{Abort, BatchRun, done};
 use crate::machine::batch::{Act, Operation};
+use crate::machine::clock_step::ClockStep;
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::random::SeededCreate;
 use crate::machine::view::View;
@@ -21,7 +22,7 @@ use crate::machine::view::View;
 #[derive(Clone, PartialEq, Eq, Message)]
 #[non_exhaustive]
 pub struct VersionStep {
-    #[prost(oneof = "VersionAct", tags = "1, 2, 3, 4, 5, 6, 12, 13, 14")]
+    #[prost(oneof = "VersionAct", tags = "1, 2, 3, 4, 5, 6, 12, 13, 14, 15")]
     #[doc(hidden)]
     pub step: Option<VersionAct>,
 }
@@ -56,6 +57,9 @@ pub enum VersionAct {
     /// Upgrades a stored machine. It is always alone in its batch. From cluster version 9 on.
     #[prost(message, tag = "14")]
     Upgrade(Box<CheckedUpgrade>),
+    /// Moves the machine's time. It is always alone in its batch. From cluster version 10 on.
+    #[prost(message, tag = "15")]
+    StepClock(ClockStep),
 }
 
 /// The parameters of [`VersionAct::Rollback`]. The outcome is `Invalid` if they no longer fit the machine.
@@ -165,6 +169,7 @@ impl BatchRun<'_> {
             Some(VersionAct::CrashedQueries(crashed)) => return Ok(self.count_crashed_queries(crashed)?),
             Some(VersionAct::Tripwire(tripwire)) => return Ok(self.set_tripwire(tripwire)),
             Some(VersionAct::Upgrade(checked)) => return self.upgrade_checked(module, checked),
+            Some(VersionAct::StepClock(step)) => return Ok(self.step_clock(step)?),
             Some(VersionAct::Seed(seed)) => return Ok(self.set_seed(seed)),
             Some(VersionAct::Isolate(is_on)) => return Ok(self.isolate(*is_on)),
             Some(VersionAct::Rollback(_) | VersionAct::Create(_)) | None => {

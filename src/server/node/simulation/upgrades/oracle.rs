@@ -149,6 +149,7 @@ impl Oracle {
                     VersionAct::Continue(())
                     | VersionAct::Create(_)
                     | VersionAct::CrashedQueries(_)
+                    | VersionAct::StepClock(_)
                     | VersionAct::Isolate(_),
                     _,
                 ) => {}
