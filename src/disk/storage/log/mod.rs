@@ -9,10 +9,12 @@
 //! - `row`: keys, and values with checksums
 //! - `watermark`: the watermark, which records how far the log was acknowledged
 //! - `thread`: the queue of writes, and the thread that waits for them
+//! - `sync_times`: the speed of the disk
 //! - `writer`: the single writer; `backlog`: which of its queued writes go into the next sync
 
 mod backlog;
 mod row;
+mod sync_times;
 #[doc(hidden)]
 #[deprecated(note = "renamed to `LogDbOptions`")]
 pub type LogSizes = LogDbOptions;
@@ -39,6 +41,7 @@ use crate::id::{GroupId, Index, Term};
 use crate::machine::view::Direction;
 
 pub use self::row::MembershipRow;
+pub use self::sync_times::DiskSpeed;
 pub use self::thread::InlineWrite;
 pub use self::thread::{LogQueue, LogThread};
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::LogDb;
+use super::sync_times::{DiskSpeed, SyncTimes};
 use super::writer::{LogCommand, LogWriter};
 use crate::channel::{self, Receiver, Sender};
 use crate::entry::LogWrite;
@@ -37,6 +38,7 @@ pub struct LogQueue {
     sender: Sender<LogCommand>,
     db: Arc<Db>,
     writer: Weak<Mutex<LogWriter>>,
+    times: Arc<SyncTimes>,
 }
 
 impl LogThread {
@@ -51,7 +53,8 @@ impl LogThread {
         let (sender, receiver) = channel::new();
         let db = log.db.clone();
         let writer = Arc::new(Mutex::new(LogWriter::new(log, receiver.clone(), Box::new(on_done))));
-        let queue = LogQueue { sender, db, writer: Arc::downgrade(&writer) };
+        let times = writer.lock().times.clone();
+        let queue = LogQueue { sender, db, times, writer: Arc::downgrade(&writer) };
         let run = move || {
             let ended = run(writer, receiver);
             if let Err(fault) = &ended {
@@ -90,6 +93,19 @@ impl Drop for LogThread {
 }
 
 impl LogQueue {
+    /// The present speed of the disk. Never waits for it.
+    #[doc(hidden)]
+    pub fn disk_speed(&self) -> DiskSpeed {
+        self.times.speed()
+    }
+
+    /// Queues a sync that only measures the disk.
+    #[doc(hidden)]
+    pub fn probe(&self) {
+        // Fails only if the log is closed.
+        let _ = self.sender.send(LogCommand::Probe);
+    }
+
     /// Frees the space of truncated entries. Blocks.
     #[doc(hidden)]
     pub fn compact_deleted(&self) -> Result<(), Fault> {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::backlog::Backlog;
 use super::row::{self, Own};
+use super::sync_times::SyncTimes;
 use super::watermark::Watermark;
 use super::{GroupLogIndex, LogDb, Observer, SyncedWrite};
 use crate::channel::Receiver;
@@ -38,6 +39,8 @@ const FAST_SYNC_NS_MAX: u64 = 1_000_000;
 pub(super) enum LogCommand {
     Write(Vec<LogWrite>),
     LayOut,
+    /// Syncs the log although it has not changed, to measure the disk.
+    Probe,
     /// Only wakes the log thread.
     Wake,
     Stop,
@@ -70,6 +73,7 @@ pub(super) struct LogWriter {
     /// Called after each synced write.
     observer: Observer,
     clock: Clock,
+    pub(super) times: Arc<SyncTimes>,
 }
 
 /// Requests that become one write.
@@ -100,6 +104,7 @@ impl LogWriter {
             unmarked: 0,
             observer,
             clock: Clock::start(),
+            times: Arc::new(SyncTimes::new()),
         }
     }
 
@@ -139,6 +144,7 @@ impl LogWriter {
                     writes.into_iter().for_each(|write| self.backlog.push(write, now_ns));
                 }
                 LogCommand::LayOut => self.begin_laying_out(),
+                LogCommand::Probe => self.probe()?,
                 LogCommand::Wake => {}
                 LogCommand::Stop => self.is_open = false,
             }
@@ -152,7 +158,7 @@ impl LogWriter {
             self.gather(writes, &mut gathered)?;
             self.write(gathered)?;
         } else if self.is_open && self.portions_left > 0 {
-            self.lay_out_portion()?;
+            self.times.clone().measure(|| self.lay_out_portion())?;
         }
         Ok(())
     }
@@ -164,6 +170,14 @@ impl LogWriter {
             self.raise_mark()?;
         }
         Ok(())
+    }
+
+    fn probe(&mut self) -> Result<(), Fault> {
+        let db = self.db.clone();
+        let mut changes = db.changes(&[FamilyName::DEFAULT])?;
+        // No row has this key.
+        changes.delete(FamilyName::DEFAULT, &[]);
+        self.write(Gathered { changes, durability: Durability::Synced, done: Vec::new() })
     }
 
     fn begin_laying_out(&mut self) {
@@ -204,10 +218,11 @@ impl LogWriter {
         let synced = gathered.durability == Durability::Synced && !gathered.changes.is_empty();
         if !gathered.changes.is_empty() {
             let (bytes, begun_ns) = (gathered.changes.size_bytes(), self.clock.elapsed_ns());
-            self.db.write(gathered.changes, gathered.durability)?;
+            self.times.measure(|| self.db.write(gathered.changes, gathered.durability))?;
             if synced {
                 let took_ns = self.clock.elapsed_ns() - begun_ns;
                 self.last_sync_ns = took_ns;
+                self.times.note_sync(took_ns);
                 self.backlog.synced(took_ns);
                 (self.observer)(SyncedWrite { bytes, took_ns });
             }
@@ -224,7 +239,7 @@ impl LogWriter {
 
     fn raise_mark(&mut self) -> Result<(), Fault> {
         self.unmarked = 0;
-        self.mark.raise(self.synced).map_err(|e| self.mark_failed(&e))
+        self.times.measure(|| self.mark.raise(self.synced)).map_err(|e| self.mark_failed(&e))
     }
 
     fn mark_failed(&self, error: &std::io::Error) -> Fault {
