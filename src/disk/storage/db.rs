@@ -6,11 +6,13 @@
 //! once may have lost acknowledged writes, and a retry can hide the loss. Must never retry, skip a damaged
 //! record, or return data from a database that failed.
 
+use std::collections::HashMap;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use rocksdb::perf::{PerfStatsLevel, set_perf_stats};
 use rocksdb::{
     ColumnFamily, ColumnFamilyDescriptor, DB, DBRecoveryMode, Env, ErrorKind, FlushOptions, ReadOptions,
@@ -24,9 +26,12 @@ use super::space::DiskSpace;
 use crate::error::{Error, Fault, REPAIR};
 use crate::machine::view::{Direction, Visitor};
 use crate::priority::{lengthen_slices_of, threads_give_way};
+use crate::storage::damage::DamageRecord;
+pub use crate::storage::db::files::{FileError, FileReader};
 pub use crate::storage::db::sst::{IncomingFile, SortedFile};
 
 mod compaction;
+mod files;
 mod options;
 mod sst;
 #[cfg(test)]
@@ -79,6 +84,8 @@ pub struct Db {
     path: PathBuf,
     /// The first failure. Once set, no call reaches the database again.
     failed: OnceLock<Fault>,
+    /// The bytes of each family that deleted ranges cover, until a compaction has freed them.
+    deleted_bytes: Mutex<HashMap<FamilyName, u64>>,
     /// Options for reading the latest rows. Created once, because RocksDB allocates memory for each.
     latest: ReadOptions,
     /// The options it was opened with, which files to be ingested need, too.
@@ -141,7 +148,11 @@ impl Db {
         let mut options = state_options(sizes).map_err(|e| open_error("state", path, &e))?;
         compaction::fit_to_disk(&mut options, path);
         let leases = Some(leases_options(&options, sizes));
-        let db = Db::open("state", path, FamilyOptions { common: options, leases }, families)?;
+        let db = Db::open("state", path, FamilyOptions { common: options, leases }, families);
+        if let Err(Error::Damaged(problem)) = &db {
+            DamageRecord::of(path).write(problem)?;
+        }
+        let db = db?;
         let failed = |e| Fault::new(format!("preparing {} failed: {e}", db.describe()));
         sst::prepare(path).map_err(failed)?;
         // Reads and writes take precedence over compaction. If it cannot keep up, RocksDB delays writes.
@@ -170,6 +181,7 @@ impl Db {
             name,
             path: path.to_owned(),
             failed: OnceLock::new(),
+            deleted_bytes: Mutex::default(),
             latest: ReadOptions::default(),
             options,
             sorted_files: AtomicU64::new(0),
@@ -181,6 +193,11 @@ impl Db {
     /// Keeps the data directory locked until the last reader of the database is dropped.
     pub fn hold(&self, hold: DirectoryLock) {
         self.hold.get_or_init(|| hold);
+    }
+
+    /// Its directory.
+    pub fn path(&self) -> &Path {
+        &self.path
     }
 
     /// Describes the database by name and path, for errors.
@@ -261,7 +278,7 @@ impl Db {
 
     /// Visits the rows of `scan` in their latest version.
     pub fn scan(&self, scan: Scan, visit: &mut Visitor) -> Result<(), Fault> {
-        self.scan_with(scan, ReadOptions::default(), visit)
+        self.scan_with(scan, ReadOptions::default(), visit).map(drop)
     }
 
     /// Passes the rows before `end` to `take`, without filling the cache. Stops at the first row that `take`
@@ -292,10 +309,11 @@ impl Db {
         found.map(|row| row.map(|value| value.to_vec())).map_err(|e| self.stop("reading", &e))
     }
 
-    fn scan_with(&self, scan: Scan, mut options: ReadOptions, visit: &mut Visitor) -> Result<(), Fault> {
+    /// Returns false if the scan has ended at the limit of `options` on deleted rows.
+    fn scan_with(&self, scan: Scan, mut options: ReadOptions, visit: &mut Visitor) -> Result<bool, Fault> {
         self.begin_call()?;
         if scan.start >= scan.end {
-            return Ok(());
+            return Ok(true);
         }
         options.set_iterate_lower_bound(scan.start);
         options.set_iterate_upper_bound(scan.end);
@@ -317,7 +335,11 @@ impl Db {
                 Direction::Backward => rows.prev(),
             }
         }
-        rows.status().map_err(|e| self.stop("reading", &e))
+        match rows.status() {
+            Ok(()) => Ok(true),
+            Err(e) if e.kind() == ErrorKind::Incomplete => Ok(false),
+            Err(e) => Err(self.stop("reading", &e)),
+        }
     }
 
     fn family(&self, family: FamilyName) -> Result<&ColumnFamily, Fault> {
@@ -339,6 +361,13 @@ impl Db {
 
     /// Stops the database after `error`.
     fn stop(&self, doing: &str, error: &dyn std::fmt::Display) -> Fault {
+        if self.name == "state" && self.failure().is_none() && files::is_damage(&error.to_string()) {
+            let problem = format!("{doing} {} failed: {error}", self.describe());
+            let recorded = DamageRecord::of(&self.path).write(&problem);
+            let sequel =
+                recorded.map_or_else(|why| why.to_string(), |()| "the next start salvages it".into());
+            return self.fail(Fault::new(format!("{problem}. It is damaged; {sequel}")));
+        }
         self.fail(Fault::new(format!(
             "{doing} {} failed: {error}. The database has stopped: see to the disk (space, health), then \
              start the node again",
@@ -402,9 +431,21 @@ impl DbSnapshot {
 
     /// Visits the rows of `scan` in the snapshot.
     pub fn scan(&self, scan: Scan, visit: &mut Visitor) -> Result<(), Fault> {
+        self.scan_within(scan, 0, visit).map(drop)
+    }
+
+    /// The same, but gives up and returns false after `skipped_max` deleted or outdated rows in a row, unless
+    /// that is 0.
+    pub fn scan_within(&self, scan: Scan, skipped_max: u64, visit: &mut Visitor) -> Result<bool, Fault> {
         let mut options = ReadOptions::default();
         options.set_snapshot(&self.snapshot);
+        options.set_max_skippable_internal_keys(skipped_max);
         self.db.scan_with(scan, options, visit)
+    }
+
+    /// The number of changes before the snapshot.
+    pub fn sequence(&self) -> u64 {
+        self.snapshot.sequence_number()
     }
 }
 

@@ -6,6 +6,7 @@
 //!   directory
 //! - [`log`]: the log database and its single writer thread
 //! - [`state`]: the state database: the machines' tables, read through views
+//! - `scrub`: checks the databases' checksums; `damage`: remembers that the state is damaged
 //! - [`modules`]: module files and their compiled artefacts
 //! - [`snapshot`]: snapshots of machines as files; `space`: free space, and the reserve for a full disk
 //! - `db`: the only user of RocksDB; `manifest`: a check that must precede RocksDB's own reading of its
@@ -18,6 +19,7 @@ mod atomic_file;
 mod checksummed_file;
 #[cfg(test)]
 mod corruption;
+pub mod damage;
 mod db;
 pub mod directory;
 mod gradual_delete;
@@ -25,6 +27,7 @@ pub mod log;
 mod manifest;
 pub mod modules;
 pub mod rollback_counter;
+pub mod scrub;
 pub mod snapshot;
 pub mod space;
 pub mod state;

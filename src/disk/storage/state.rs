@@ -14,6 +14,7 @@
 //! # Layout
 //! - `packed`: the rows of a write; `buffer`: a machine's latest writes; `write_behind`: drains the buffers
 //! - `view`: reads a machine's rows; `row_cache`: caches them; `generation`: their key prefixes
+//! - `gaps`: skips deleted rows; `salvage`: replaces a damaged database
 //!
 //! # Keys
 //! The prefix of the machine's current `Generation` (8 bytes), then the table's own key.
@@ -32,15 +33,18 @@ use self::view::{MachineRows, MachineView, TableScan};
 use self::write_behind::{DrainThread, SharedLayers, WriteBehind};
 use super::db::{Changes, Db, DbOptions, Durability, FamilyName, IncomingFile, SortedFile};
 use super::directory::DirectoryLock;
+use super::scrub::{LAST_KEY, Scrub};
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index};
 use crate::machine::batch::AppliedState;
 use crate::machine::view::{Direction, Span, Table, View};
 
 mod buffer;
+mod gaps;
 mod generation;
 mod packed;
 mod row_cache;
+pub mod salvage;
 mod view;
 mod write_behind;
 
@@ -135,6 +139,9 @@ impl StateDb {
     /// Opens the state in `directory`, and creates it if it does not exist. Rows of an interrupted
     /// replacement are dropped.
     pub fn open(directory: &Path, sizes: StateSizes) -> Result<(StateDb, Opened), Error> {
+        if !directory.exists() {
+            salvage::settle(directory)?;
+        }
         let StateSizes { write_buffer_bytes, block_cache_bytes, open_files_max } = sizes;
         let sizes = DbOptions { write_buffer_bytes, block_cache_bytes, open_files_max };
         let families = FAMILIES.into_iter().filter(|&family| family != FamilyName::DEFAULT);
@@ -221,7 +228,7 @@ impl StateDb {
             generation.set_key(&mut key, row);
             self.cache.update(RowAt { table, key: &key, version: *version }, value);
         }
-        self.buffers.push(generation, [rows, Arc::new(head_row)]);
+        self.buffers.push(&place, generation, [rows, Arc::new(head_row)]);
         self.progress.lock().unflushed.insert(group, applied_state.index);
         Ok(())
     }
@@ -231,7 +238,7 @@ impl StateDb {
     pub fn remove_before(&self, group: GroupId, table: Table, end: &[u8]) -> Result<(), Fault> {
         let generation = self.place(group).now();
         let mut changes = self.db.changes(&FAMILIES)?;
-        changes.delete_range(family(table), generation.start(), &generation.key(end));
+        self.db.delete_range(&mut changes, family(table), generation.start(), &generation.key(end));
         let write = || self.write_unbuffered(changes);
         if RowCache::covers(table, &[]) { self.place(group).change_uncached(write) } else { write() }
     }
@@ -294,7 +301,7 @@ impl StateDb {
             self.buffers.drain()?;
             let generations = self.places.lock().drop_group(group, &mut changes);
             for generation in generations {
-                delete_rows(&mut changes, &generation);
+                delete_rows(&self.db, &mut changes, &generation);
             }
             self.forget_progress(group);
             self.db.write(changes, Durability::Memory)
@@ -327,7 +334,7 @@ impl StateDb {
         }
         // The remaining rows are in memory, or in files together with other rows.
         let mut changes = self.db.changes(&FAMILIES)?;
-        delete_rows(&mut changes, &generation);
+        delete_rows(&self.db, &mut changes, &generation);
         generation::note_dropped(&mut changes, &generation);
         self.db.write(changes, Durability::Memory)?;
         self.places.lock().forget_former(&generation);
@@ -340,6 +347,28 @@ impl StateDb {
         // Events first: they are deleted in whole ranges, which frees space without needing any.
         let tables = [Table::Events, Table::Store, Table::Leases];
         tables.into_iter().try_for_each(|table| self.db.compact_deleted(family(table)))
+    }
+
+    /// The tables in which flushed deletions probably hold enough space to pay for a compaction.
+    #[doc(hidden)]
+    pub fn wasteful_tables(&self) -> Result<Vec<Table>, Fault> {
+        let wasteful = |table| self.db.is_wasteful(family(table)).map(|is| is.then_some(table)).transpose();
+        Table::ALL.into_iter().filter_map(wasteful).collect()
+    }
+
+    /// Like [`compact_deleted`](Self::compact_deleted), for one table.
+    #[doc(hidden)]
+    pub fn compact_table(&self, table: Table) -> Result<(), Fault> {
+        self.db.compact_deleted(family(table))
+    }
+
+    /// Begins a pass over the checksums of one machine, or of all.
+    #[doc(hidden)]
+    pub fn scrub(&self, group: Option<GroupId>) -> Scrub {
+        match group.map(|group| self.place(group).now()) {
+            Some(generation) => Scrub::new(self.db.path(), &FAMILIES, generation.start(), &generation.end()),
+            None => Scrub::new(self.db.path(), &FAMILIES, &[], LAST_KEY),
+        }
     }
 
     /// Makes writes wait for compactions sooner while the disk is short of space.
@@ -528,9 +557,9 @@ fn family(table: Table) -> FamilyName {
     FAMILIES[table as usize]
 }
 
-fn delete_rows(changes: &mut Changes, generation: &Generation) {
+fn delete_rows(db: &Db, changes: &mut Changes, generation: &Generation) {
     for table in Table::ALL {
-        changes.delete_range(family(table), generation.start(), &generation.end());
+        db.delete_range(changes, family(table), generation.start(), &generation.end());
     }
 }
 

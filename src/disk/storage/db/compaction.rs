@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use rocksdb::{BottommostLevelCompaction, CompactOptions, Options, Range};
+use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile, Options, Range};
 
-use super::{Db, FamilyName};
+use super::{Changes, Db, FamilyName};
 use crate::error::Fault;
 use crate::storage::space::DiskSpace;
 
@@ -16,6 +16,10 @@ const BACKLOG_FILES: [&str; 2] = ["20", "36"];
 /// The same while the disk is short of space. A compaction of that level begins at four files.
 const SHORT_BACKLOG_FILES: [&str; 2] = ["5", "6"];
 
+/// A compaction pays if it frees this much, and one part in this many of the files that it rewrites.
+const WASTE_BYTES_MIN: u64 = 1 << 20;
+const WASTE_SHARE: u64 = 8;
+
 /// Scales files and levels down on a disk of less than 16 GiB. A compaction needs free space for all that it
 /// rewrites.
 pub(super) fn fit_to_disk(options: &mut Options, path: &Path) {
@@ -24,6 +28,15 @@ pub(super) fn fit_to_disk(options: &mut Options, path: &Path) {
     options.set_target_file_size_base(file_bytes);
     options.set_max_bytes_for_level_base(4 * file_bytes);
     options.set_max_compaction_bytes(12 * file_bytes);
+}
+
+/// The first and the last key of the files that contain deletions.
+fn deleted_keys(files: &[LiveFile]) -> (Option<Vec<u8>>, Option<Vec<u8>>) {
+    let files = || files.iter().filter(|file| file.num_deletions > 0);
+    (
+        files().filter_map(|file| file.start_key.clone()).min(),
+        files().filter_map(|file| file.end_key.clone()).max(),
+    )
 }
 
 impl Db {
@@ -38,18 +51,50 @@ impl Db {
         changed.map_err(|e| Fault::new(format!("changing the options of {} failed: {e}", self.describe())))
     }
 
-    /// Compacts the keys of `family` for which files contain deletions. Blocks, for long on a large database.
-    pub fn compact_deleted(&self, family: FamilyName) -> Result<(), Fault> {
+    /// Adds the deletion of a range to `changes`, and remembers the space that it covers.
+    pub fn delete_range(&self, changes: &mut Changes, family: FamilyName, start: &[u8], end: &[u8]) {
+        let bytes = self.file_bytes(family, start, end);
+        *self.deleted_bytes.lock().entry(family).or_default() += bytes;
+        changes.delete_range(family, start, end);
+    }
+
+    /// Whether [`compact_deleted`](Self::compact_deleted) would pay. Assumes that the largest rows were
+    /// deleted.
+    pub fn is_wasteful(&self, family: FamilyName) -> Result<bool, Fault> {
+        let mut files = self.files_of(family)?;
+        let (first @ Some(_), last) = deleted_keys(&files) else { return Ok(false) };
+        files.retain(|file| file.start_key <= last && first <= file.end_key);
+        let row_bytes = |file: &LiveFile| file.size as u64 / file.num_entries.max(1);
+        files.sort_by_key(row_bytes);
+        let mut deletions: u64 = files.iter().map(|file| file.num_deletions).sum();
+        let mut waste_bytes = self.deleted_bytes.lock().get(&family).copied().unwrap_or(0);
+        for file in files.iter().rev() {
+            let deleted = deletions.min(file.num_entries.saturating_sub(file.num_deletions));
+            deletions -= deleted;
+            waste_bytes += (deleted + file.num_deletions) * row_bytes(file);
+        }
+        let bytes: u64 = files.iter().map(|file| file.size as u64).sum();
+        Ok(waste_bytes.min(bytes) >= WASTE_BYTES_MIN.max(bytes / WASTE_SHARE))
+    }
+
+    fn files_of(&self, family: FamilyName) -> Result<Vec<LiveFile>, Fault> {
         self.check()?;
         let mut files = self.db.live_files().map_err(|e| self.stop("listing the files of", &e))?;
-        files.retain(|file| file.column_family_name == family.0 && file.num_deletions > 0);
-        let first = files.iter().filter_map(|file| file.start_key.as_ref()).min();
-        let last = files.iter().filter_map(|file| file.end_key.as_ref()).max();
+        files.retain(|file| file.column_family_name == family.0);
+        Ok(files)
+    }
+
+    /// Compacts the keys of `family` for which files contain deletions. Blocks, for long on a large database.
+    pub fn compact_deleted(&self, family: FamilyName) -> Result<(), Fault> {
+        let (first, last) = deleted_keys(&self.files_of(family)?);
         if first.is_some() {
             let mut options = CompactOptions::default();
             // Rows that a snapshot kept alive may have reached the last level together with their deletions.
             options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
             self.db.compact_range_cf_opt(self.family(family)?, first, last, &options);
+            if self.files_of(family)?.iter().all(|file| file.num_deletions == 0) {
+                self.deleted_bytes.lock().remove(&family);
+            }
         }
         Ok(())
     }

@@ -9,6 +9,7 @@
 use std::collections::HashMap;
 use std::hash::BuildHasher;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use foldhash::quality::FixedState;
@@ -23,6 +24,10 @@ const PAGE_KEYS_MIN: usize = 4;
 /// A scan takes at most this many keys at a time, so that other readers do not wait long.
 const PAGE_KEYS_MAX: usize = 256;
 
+/// A buffer is drained early once scans have crossed this many of its deleted rows, which takes about as
+/// long.
+const CROSSED_DELETIONS_MAX: usize = 4_096;
+
 /// A key and its value; `None` if the row is deleted.
 type Row = (Vec<u8>, Option<Bytes>);
 
@@ -31,6 +36,8 @@ pub struct WriteBuffer {
     /// Apart from `index`, so that a write never waits for a reader.
     writes: Mutex<Vec<Arc<PackedRows>>>,
     index: Mutex<BufferIndex>,
+    crossed_deletions: AtomicUsize,
+    is_drain_requested: AtomicBool,
 }
 
 /// The first writes of a buffer.
@@ -89,7 +96,13 @@ impl WriteBuffer {
     pub fn new(seed: u64) -> WriteBuffer {
         let (writes, hashed, sorted) = Default::default();
         let index = BufferIndex { writes, hasher: FixedState::with_seed(seed), hashed, sorted };
-        WriteBuffer { writes: Mutex::default(), index: Mutex::new(index) }
+        let (crossed_deletions, is_drain_requested) = Default::default();
+        WriteBuffer {
+            writes: Mutex::default(),
+            index: Mutex::new(index),
+            crossed_deletions,
+            is_drain_requested,
+        }
     }
 
     pub fn push(&self, rows: Arc<PackedRows>) {
@@ -143,9 +156,20 @@ impl BufferSnapshot {
             let rows;
             (rows, after) = self.page(table, span, direction, after.as_deref(), keys_max);
             (keys_max, has_ended) = (PAGE_KEYS_MAX.min(2 * keys_max), after.is_none());
+            let deletions = rows.iter().filter(|(_, value)| value.is_none()).count();
+            // A few deletions cost a scan nothing, however often it runs.
+            if deletions > PAGE_KEYS_MIN {
+                self.buffer.crossed_deletions.fetch_add(deletions, Ordering::Relaxed);
+            }
             Some(rows)
         });
         pages.flatten()
+    }
+
+    /// Returns true once, when the buffer's deleted rows have cost scans too much.
+    pub fn take_drain_request(&self) -> bool {
+        self.buffer.crossed_deletions.load(Ordering::Relaxed) > CROSSED_DELETIONS_MAX
+            && !self.buffer.is_drain_requested.swap(true, Ordering::Relaxed)
     }
 
     /// Reads up to `keys_max` keys of `span` that follow `after` in `direction`. Returns the rows that this

@@ -14,11 +14,13 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 
+use super::gaps::Gaps;
 use super::row_cache::Version;
 use crate::error::{Error, Fault};
 use crate::id::GroupId;
 use crate::machine::view::Direction;
 use crate::storage::db::{Changes, Db, FamilyName, Scan};
+use crate::storage::db::{FileError, FileReader};
 
 /// The column family with the key prefixes of the machines.
 ///
@@ -38,7 +40,7 @@ const GROUP_BITS: u32 = 40;
 pub struct Generation([u8; 8]);
 
 impl Generation {
-    fn first(group: GroupId) -> Generation {
+    pub fn first(group: GroupId) -> Generation {
         Generation(group.0.to_be_bytes())
     }
 
@@ -83,11 +85,16 @@ pub struct KeyPrefix {
     pub generation: RwLock<Arc<Generation>>,
     /// Locked for writing while the machine's rows change. Must be locked before `generation`.
     pub version: RwLock<Version>,
+    pub gaps: Gaps,
 }
 
 impl KeyPrefix {
     fn new(generation: Generation) -> Arc<KeyPrefix> {
-        Arc::new(KeyPrefix { generation: RwLock::new(Arc::new(generation)), version: RwLock::default() })
+        Arc::new(KeyPrefix {
+            generation: RwLock::new(Arc::new(generation)),
+            version: RwLock::default(),
+            gaps: Gaps::default(),
+        })
     }
 
     /// Changes the machine's rows in a way that the row cache does not follow.
@@ -197,6 +204,16 @@ impl KeyPrefixes {
         *now = Arc::new(Generation::first(group));
         all
     }
+}
+
+/// Reads the current generation of a machine from the files.
+pub fn read_present(reader: &FileReader, group: GroupId) -> Result<Generation, FileError> {
+    let (key, mut found) = (present_key(group), Some(Generation::first(group)));
+    reader.scan(FAMILY, (&key, &[&key[..], &[0]].concat()), &mut |_, value| {
+        found = Generation::read(value);
+        ControlFlow::Break(())
+    })?;
+    found.ok_or_else(|| FileError::Damaged("the record of a key prefix is invalid".into()))
 }
 
 /// Records that `next` replaces `former`.

@@ -8,6 +8,9 @@ use crate::machine::view::Span;
 use crate::priority::{NICENESS, niceness_of};
 use crate::storage::db::Scan;
 
+mod damage;
+mod deletions;
+
 fn open(path: &Path) -> (StateDb, Opened) {
     StateDb::open(path, StateSizes::default()).unwrap()
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::buffer::BufferSnapshot;
+use super::gaps::GapScan;
 use super::generation::{Generation, KeyPrefix};
 use super::row_cache::{RowAt, RowCache};
 use super::write_behind::{Buffered, WriteBehind};
@@ -149,12 +150,23 @@ impl TableScan<'_> {
         let (generation, layers) = (&snapshot.generation, snapshot.layers.lock().clone());
         let start = generation.key(span.start);
         let end = span.end.map_or_else(|| generation.end().to_vec(), |end| generation.key(end));
-        let scan = Scan { family: family(table), start: &start, end: &end, direction, cache };
+        let MachineRows { buffers, place, .. } = &snapshot.rows;
         let stored = |visit: &mut Visitor| {
-            layers.stored.scan(scan, &mut |key, value| visit(&key[PREFIX_BYTES..], value))
+            let (family, visit) =
+                (family(table), &mut |key: &[u8], value: &[u8]| visit(&key[PREFIX_BYTES..], value));
+            // The other tables also change without a drain or a new epoch.
+            if cache && RowCache::covers(table, &[]) {
+                let (gaps, epoch, snapshot) = (&place.gaps, snapshot.version.epoch, &*layers.stored);
+                return GapScan { gaps, epoch, snapshot, family, direction }.run(start..end, visit);
+            }
+            layers.stored.scan(Scan { family, start: &start, end: &end, direction, cache }, visit)
         };
         let [newer, older] = &layers.buffered;
-        self.over(newer, |visit| self.over(older, stored, visit), visit)
+        let scanned = self.over(newer, |visit| self.over(older, stored, visit), visit);
+        if newer.as_ref().is_some_and(BufferSnapshot::take_drain_request) {
+            buffers.drain_soon();
+        }
+        scanned
     }
 
     /// Visits the rows of `buffer`, and those of `below` that it does not hide.

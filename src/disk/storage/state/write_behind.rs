@@ -16,7 +16,7 @@ use std::thread::JoinHandle;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::buffer::{BufferSnapshot, WriteBuffer};
-use super::generation::Generation;
+use super::generation::{Generation, KeyPrefix};
 use super::packed::PackedRows;
 use super::{FAMILIES, family};
 use crate::channel::{self, Sender};
@@ -56,6 +56,7 @@ struct Buffers {
 }
 
 struct MachineBuffer {
+    place: Arc<KeyPrefix>,
     generation: Generation,
     rows: Arc<WriteBuffer>,
     /// The snapshots that were taken since the last write. After the drain, RocksDB alone has their rows.
@@ -75,7 +76,8 @@ pub struct Layers {
 pub type SharedLayers = Mutex<Arc<Layers>>;
 
 enum DrainRequest {
-    Drain,
+    /// Drain the buffers if they take more than this many bytes.
+    Drain(usize),
     Stop,
 }
 
@@ -101,8 +103,8 @@ impl WriteBehind {
         // A failed drain stops the database, which then returns the fault to every writer and reader.
         let run = move || {
             lengthen_slice();
-            while let DrainRequest::Drain = received.next() {
-                let _ = own.drain_above(drain_bytes);
+            while let DrainRequest::Drain(bytes) = received.next() {
+                let _ = own.drain_above(bytes);
             }
             let _ = own.drain();
         };
@@ -131,9 +133,10 @@ impl WriteBehind {
     }
 
     /// Appends the parts of a write to a machine's buffer. The caller holds the machine's version.
-    pub fn push(&self, generation: Generation, parts: [Arc<PackedRows>; 2]) {
+    pub fn push(&self, place: &Arc<KeyPrefix>, generation: Generation, parts: [Arc<PackedRows>; 2]) {
         let Buffers { active, bytes, .. } = &mut *self.buffers.lock();
         let buffer = active.entry(generation.group()).or_insert_with(|| MachineBuffer {
+            place: place.clone(),
             generation,
             rows: Arc::new(WriteBuffer::new(self.seed)),
             snapshots: Vec::new(),
@@ -146,7 +149,7 @@ impl WriteBehind {
         }
         if !was_due && *bytes > self.drain_bytes {
             // Without the thread, writers drain the buffers when they need room.
-            let _ = self.requests.send(DrainRequest::Drain);
+            let _ = self.requests.send(DrainRequest::Drain(self.drain_bytes));
         }
     }
 
@@ -166,6 +169,12 @@ impl WriteBehind {
             newest.snapshots.push(Arc::downgrade(&shared));
         }
         shared
+    }
+
+    /// Has the thread drain the buffers, however small they are.
+    pub fn drain_soon(&self) {
+        // Fails only while the database is closed.
+        let _ = self.requests.send(DrainRequest::Drain(0));
     }
 
     /// Writes all buffered rows to RocksDB.
@@ -193,12 +202,15 @@ impl WriteBehind {
     fn write_active(&self, mut buffers: MutexGuard<Buffers>) -> Result<(), Fault> {
         buffers.frozen = std::mem::take(&mut buffers.active);
         let bytes = std::mem::take(&mut buffers.bytes);
-        let frozen = buffers.frozen.values().map(|buffer| (buffer.generation, buffer.rows.clone()));
+        let frozen = buffers
+            .frozen
+            .values()
+            .map(|buffer| (buffer.place.clone(), buffer.generation, buffer.rows.clone()));
         let frozen = Vec::from_iter(frozen);
         drop(buffers);
         let mut changes = self.db.changes_sized(&FAMILIES, bytes)?;
         let mut key = Vec::new();
-        for (generation, rows) in frozen {
+        for (_, generation, rows) in &frozen {
             rows.visit_sorted(|table, row, value| {
                 generation.set_key(&mut key, row);
                 match value {
@@ -207,7 +219,13 @@ impl WriteBehind {
                 }
             });
         }
-        self.db.write(changes, Durability::Memory)
+        for (place, generation, rows) in &frozen {
+            place.gaps.begin_drain(*generation, rows, self.db.sequence());
+        }
+        self.db.write(changes, Durability::Memory)?;
+        let sequence = self.db.sequence();
+        frozen.iter().for_each(|(place, ..)| place.gaps.end_drain(sequence));
+        Ok(())
     }
 
     /// Drops the frozen buffers, also from the snapshots that have all of their writes and no others.
