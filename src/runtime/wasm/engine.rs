@@ -108,8 +108,14 @@ const KEPT_TABLE_BYTES_MAX: usize = 64 << 10;
 /// While this many slots that were used before are free, the pool takes no new one.
 const FREE_SLOTS_MAX: u32 = 32;
 
+/// Idle instances for queries may take one part in this many of the process's memory, and so may prepared
+/// ones.
+const WARM_SHARE: usize = 8;
+
 /// The most bytes that the slots of all prepared instances may have kept.
-const PREPARED_BYTES_MAX: usize = 768 << 20;
+fn prepared_bytes_max() -> usize {
+    (super::memory::available_bytes() / WARM_SHARE).min(768 << 20)
+}
 
 /// The WebAssembly features of the contract: what [`validate`](super::validate) checks and the engine
 /// compiles.
@@ -196,6 +202,7 @@ struct EngineState {
     /// for queries.
     prepared: limits::InstanceLimit,
     warm: limits::InstanceLimit,
+    warm_bytes: Limit,
     prepared_bytes: Limit,
     /// The most bytes that a slot of the pool keeps after use.
     kept_bytes_max: usize,
@@ -279,7 +286,8 @@ impl Engine {
                 larger: Mutex::default(),
                 prepared: limits::InstanceLimit::new(settings.instances_max / 4),
                 warm: limits::InstanceLimit::new(settings.query_instances_max),
-                prepared_bytes: Limit::new(PREPARED_BYTES_MAX),
+                warm_bytes: Limit::new(super::memory::available_bytes() / WARM_SHARE),
+                prepared_bytes: Limit::new(prepared_bytes_max()),
                 kept_bytes_max,
                 interrupted,
                 ticker,
@@ -349,6 +357,11 @@ impl Engine {
     /// Takes the permit to keep an instance warm for queries, if it is free.
     pub(super) fn permit_warm(&self, memories: Memories) -> Option<InstancePermit> {
         self.shared.warm.take_for(memories)
+    }
+
+    /// Takes the permit for the memory of an idle instance, if so much is free.
+    pub(super) fn permit_warm_bytes(&self, bytes: usize) -> Option<Permit> {
+        self.shared.warm_bytes.take(bytes).ok()
     }
 }
 
@@ -528,7 +541,7 @@ mod tests {
 
         let (large, script) = (engine(1_024), Memories { count: 1, initial_bytes_max: 20 << 20 });
         let prepared = Vec::from_iter(std::iter::from_fn(|| large.permit_prepared(script))).len();
-        assert_eq!(prepared, (PREPARED_BYTES_MAX / large.shared.kept_bytes_max).min(256));
+        assert_eq!(prepared, (prepared_bytes_max() / large.shared.kept_bytes_max).min(256));
     }
 
     #[test]

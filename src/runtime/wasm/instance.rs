@@ -181,7 +181,7 @@ impl WasmInstance {
 
     /// The size of its memories in bytes. A memory grows and never shrinks.
     pub fn memory_bytes(&self) -> usize {
-        self.live.store.data().limiter.memory_bytes()
+        self.live.memory_bytes()
     }
 
     /// Sets the fuel for later inputs. For checks of what a machine leaves behind when it runs out of fuel,
@@ -468,6 +468,11 @@ impl Live {
     /// Whether a memory or a table could not grow in the last call.
     pub fn was_full(&self) -> bool {
         self.store.data().limiter.was_full()
+    }
+
+    /// The size of its memories.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.store.data().limiter.memory_bytes()
     }
 
     /// Whether memory was denied in the last call.

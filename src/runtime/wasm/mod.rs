@@ -15,6 +15,7 @@
 //!   warm instances for queries
 //! - `shared`: compiles a component in parts, for development; `prepare`: rewrites components during a build;
 //!   `binary`: the sections that these rewrite
+//! - `memory`: the memory that the process may use
 //! - `epoch`: advances wasmtime's epochs, which enforce time limits
 //! - `bindings`: the types of the contract; `host`: its functions; `wasi`: the small deterministic part of
 //!   WASI; `store_data`: the data in an instance's wasmtime store
@@ -24,6 +25,7 @@ pub mod describe;
 pub mod engine;
 pub mod instance;
 pub mod limits;
+pub mod memory;
 pub mod module;
 pub mod prepare;
 pub mod query;

@@ -16,6 +16,7 @@ use super::limits::InstancePermit;
 use super::module::LoadedComponent;
 use crate::error::Fault;
 use crate::id::Revision;
+use crate::limit::Permit;
 use crate::machine::call::CallState;
 use crate::machine::guest::{Ending, QueryView};
 
@@ -28,6 +29,12 @@ const IDLE_MAX: usize = 16;
 /// An instance is replaced after this much of the log's time. The host cannot see whether a guest has cached
 /// a result that depends on the time.
 const AGE_MS_MAX: u64 = 1_000;
+
+/// An idle instance counts its growth, and this much for the pages that it no longer shares with its module.
+const INSTANCE_BYTES: usize = 1 << 20;
+
+/// An instance that has grown by more is dropped: beside such a query, a new instance costs little.
+const GROWTH_BYTES_MAX: usize = 64 << 20;
 
 /// The warm instances of one machine.
 pub struct QueryPool {
@@ -51,6 +58,10 @@ struct Warm {
     user: Option<String>,
     /// The permit to keep this instance warm. Without one, it is dropped after its query.
     place: Option<InstancePermit>,
+    /// The size of its memories when it was new.
+    initial_bytes: usize,
+    /// The growth that the permit covers.
+    memory: Option<(usize, Permit)>,
 }
 
 impl QueryPool {
@@ -148,6 +159,13 @@ impl QueryPool {
         self.idle.lock().clear();
     }
 
+    /// Drops the instances that are too old for a query at `time_ms`.
+    #[doc(hidden)]
+    pub fn expire(&self, time_ms: u64) {
+        let is_old = |warm: &mut Warm| warm.began_ms.abs_diff(time_ms) > AGE_MS_MAX;
+        let _dropped_after_the_lock = Vec::from_iter(self.idle.lock().extract_if(.., is_old));
+    }
+
     /// Takes an idle instance that remembers nothing of another state or user, and drops the outdated ones.
     fn take(&self, call_state: &CallState, view: QueryView) -> Option<Warm> {
         let user = call_state.packed_user();
@@ -168,8 +186,17 @@ impl QueryPool {
         warm
     }
 
-    fn keep(&self, warm: Warm) {
-        if warm.live.is_alive() && warm.uses < USES_MAX && warm.place.is_some() {
+    fn keep(&self, mut warm: Warm) {
+        let growth = warm.live.memory_bytes().saturating_sub(warm.initial_bytes);
+        warm.memory.take_if(|(covered, _)| *covered != growth);
+        if warm.memory.is_none() && growth <= GROWTH_BYTES_MAX {
+            warm.memory = self
+                .module
+                .engine()
+                .permit_warm_bytes(INSTANCE_BYTES + growth)
+                .map(|permit| (growth, permit));
+        }
+        if warm.memory.is_some() && warm.live.is_alive() && warm.uses < USES_MAX && warm.place.is_some() {
             let mut idle = self.idle.lock();
             let least_recent = (idle.len() == IDLE_MAX).then(|| idle.remove(0));
             idle.push(warm);
@@ -180,7 +207,17 @@ impl QueryPool {
     fn make(&self, view: QueryView, history_first: Revision) -> Result<Warm, Fault> {
         let live = Live::make(&self.module, self.seed, self.memory_bytes_max)?;
         let place = self.module.engine().permit_warm(self.module.memories());
-        Ok(Warm { live, uses: 0, index: view.index, began_ms: view.time, history_first, user: None, place })
+        Ok(Warm {
+            initial_bytes: live.memory_bytes(),
+            memory: None,
+            live,
+            uses: 0,
+            index: view.index,
+            began_ms: view.time,
+            history_first,
+            user: None,
+            place,
+        })
     }
 }
 

@@ -1,0 +1,54 @@
+//! The memory that this process may use: the computer's, or less in a container or a systemd unit.
+
+use std::path::Path;
+use std::sync::LazyLock;
+
+/// Assumed on a system that reports neither its memory nor a limit.
+const UNKNOWN_BYTES: usize = 4 << 30;
+
+/// The limit at the first call, in bytes.
+pub fn available_bytes() -> usize {
+    static BYTES: LazyLock<usize> =
+        LazyLock::new(|| limit(|path| std::fs::read_to_string(path).ok()).unwrap_or(UNKNOWN_BYTES));
+    *BYTES
+}
+
+/// The least of the computer's memory and the limits of the process's control groups and their parents.
+fn limit(read: impl Fn(&Path) -> Option<String>) -> Option<usize> {
+    let total_kib =
+        |info: String| info.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse::<usize>().ok();
+    let mut limits =
+        Vec::from_iter(read(Path::new("/proc/meminfo")).and_then(total_kib).map(|kib| kib << 10));
+    for line in read(Path::new("/proc/self/cgroup")).unwrap_or_default().lines() {
+        let (root, file, group) = match Vec::from_iter(line.splitn(3, ':'))[..] {
+            [_, "", group] => ("/sys/fs/cgroup", "memory.max", group),
+            [_, "memory", group] => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes", group),
+            _ => continue,
+        };
+        let groups = Path::new(group.trim_start_matches('/')).ancestors();
+        let texts = groups.filter_map(|group| read(&Path::new(root).join(group).join(file)));
+        limits.extend(texts.filter_map(|text| text.trim().parse::<usize>().ok()));
+    }
+    limits.into_iter().min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn limit_with(groups: &str, limits: &[(&str, &str)]) -> Option<usize> {
+        let files =
+            [limits, &[("/proc/meminfo", "MemTotal:    8 kB\n"), ("/proc/self/cgroup", groups)]].concat();
+        limit(|path| files.iter().find(|file| Path::new(file.0) == path).map(|file| file.1.to_owned()))
+    }
+
+    #[test]
+    fn the_least_limit_of_either_version_counts() {
+        let own = ("/sys/fs/cgroup/a/b/memory.max", "max\n");
+        assert_eq!(limit_with("0::/a/b\n", &[own]), Some(8_192));
+        assert_eq!(limit_with("0::/a/b\n", &[own, ("/sys/fs/cgroup/a/memory.max", "500\n")]), Some(500));
+        assert_eq!(limit_with("0::/\n", &[("/sys/fs/cgroup/memory.max", "600\n")]), Some(600));
+        let mounted = ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "700\n");
+        assert_eq!(limit_with("5:cpu:/x\n4:memory:/docker/1\n", &[mounted]), Some(700));
+    }
+}
