@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 
+use super::cut::has_deleted;
 use super::repository::{Inventory, REQUESTS_MAX, Repository, SegmentName, coverage_object};
 use super::save::{SaveOptions, wanted};
 use super::schedule::{OnEvent, ScheduleEvent};
@@ -89,6 +90,8 @@ fn has_many_logs(backup: &Manifest) -> bool {
 pub(super) struct Archiver<'a, C> {
     route: &'a Route<'a, C>,
     newest: Manifest,
+    /// That backup's deletion mark, once it is read.
+    deletion_mark: Option<u64>,
     /// The latest time that the cluster's clock has shown since that backup.
     wall_ms: u64,
     /// Whether the last round has found the clock set back from that time.
@@ -125,6 +128,7 @@ impl<'a, C: BackupEndpoint> Archiver<'a, C> {
         let mut archiver = Archiver {
             route,
             newest: Manifest::default(),
+            deletion_mark: None,
             wall_ms: 0,
             is_set_back: false,
             is_current: false,
@@ -157,6 +161,7 @@ impl<'a, C: BackupEndpoint> Archiver<'a, C> {
             };
             self.logs.insert(state.group, log);
         }
+        self.deletion_mark = None;
         (self.wall_ms, self.newest) = (backup.moment_ms().max(logged_until_ms), backup);
         Ok(())
     }
@@ -182,9 +187,9 @@ impl<'a, C: BackupEndpoint> Archiver<'a, C> {
         let failed = machines.iter().filter(|machine| failures.contains_key(&machine.name));
         let failed = Vec::from_iter(failed.map(|machine| machine.group));
         let mut has_changed = false;
-        self.is_set_back = present.as_ref().is_ok_and(|now| now.wall_ms + CLOCK_STEP_MS < self.wall_ms);
+        self.is_set_back = present.as_ref().is_ok_and(|(now, _)| now.wall_ms + CLOCK_STEP_MS < self.wall_ms);
         // Without a majority the cluster takes no commands, and no backup could be taken.
-        if let Ok(present) = present {
+        if let Ok((present, deletion_mark)) = present {
             if self.is_set_back {
                 // Times occur twice now. A restore to the later ones must begin after the earlier ones.
                 outdated.extend(self.logs.keys());
@@ -192,6 +197,8 @@ impl<'a, C: BackupEndpoint> Archiver<'a, C> {
             }
             self.wall_ms = self.wall_ms.max(present.wall_ms);
             has_changed |= !self.newest.archives_log || !present.has_catalog_of(&self.newest);
+            // The archive lacks a machine that has come and gone since the last round.
+            has_changed = has_changed || has_deleted(self.deletion_mark().await?, deletion_mark);
             if !has_changed && outdated.is_empty() {
                 self.cover_until(present.wall_ms).await?;
                 self.is_current = true;
@@ -199,6 +206,14 @@ impl<'a, C: BackupEndpoint> Archiver<'a, C> {
         }
         outdated.extend(failed);
         Ok((has_changed || !outdated.is_empty()).then_some(outdated))
+    }
+
+    async fn deletion_mark(&mut self) -> Result<u64, Error> {
+        if self.deletion_mark.is_none() {
+            let cut = self.route.repository.inventory().await?.cuts.remove(&self.newest.id());
+            self.deletion_mark = Some(cut.unwrap_or_default().deletion_mark);
+        }
+        Ok(self.deletion_mark.unwrap_or_default())
     }
 
     async fn cover_until(&self, until_ms: u64) -> Result<(), Error> {

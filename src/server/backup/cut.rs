@@ -24,6 +24,14 @@ pub(super) struct Cut {
     /// Groups that were deleted before the cut. States go on naming them, which need not move the next cut.
     #[prost(uint64, repeated, tag = "3")]
     pub deleted: Vec<u64>,
+    /// Changes whenever the cluster deletes a machine, also one that no backup has seen. 0 if it is unknown.
+    #[prost(uint64, tag = "4")]
+    pub deletion_mark: u64,
+}
+
+/// Whether a machine is known to have been deleted between two marks.
+pub(super) fn has_deleted(former_mark: u64, mark: u64) -> bool {
+    former_mark.min(mark) > 0 && former_mark != mark
 }
 
 /// A further field of a stored manifest. [`Manifest`] is released, and cannot gain one.

@@ -77,11 +77,16 @@ pub fn step<S>(step: Option<S>) -> Result<S, Error> {
 
 /// What the cluster has at present: a manifest without contents.
 pub async fn describe(cluster: &impl BackupEndpoint) -> Result<Manifest, Error> {
+    Ok(describe_marked(cluster).await?.0)
+}
+
+/// The same, with the [deletion mark](cut::Cut::deletion_mark).
+async fn describe_marked(cluster: &impl BackupEndpoint) -> Result<(Manifest, u64), Error> {
     let described = cluster.export(ExportStep::Describe(messages::Describe {})).await?;
     let mut manifest = described.manifest.unwrap_or_default();
     // Nodes of release 0.2.0 do not send their clock.
     if manifest.wall_ms == 0 {
         manifest.wall_ms = Clock::start().now().wall_ms;
     }
-    Ok(manifest)
+    Ok((manifest, described.applied))
 }

@@ -8,12 +8,12 @@ use futures_util::{StreamExt, stream};
 
 use super::archive::CLOCK_STEP_MS;
 use super::chunks::{ChunkWriter, PENDING_BYTES_MAX};
-use super::cut::encode_manifest;
+use super::cut::{Cut, encode_manifest, has_deleted};
 use super::host_rows::HostRows;
 use super::lock::{self, locked};
 use super::repository::{Repository, chunks_of, manifest_object};
 use super::tails::{NeededEntries, TailWriter};
-use super::{BackupEndpoint, ExportStep, OnProgress, describe};
+use super::{BackupEndpoint, ExportStep, OnProgress, describe, describe_marked};
 use crate::error::Error;
 use crate::id::ClusterVersion;
 use crate::messages::backup::{
@@ -87,7 +87,7 @@ pub(super) async fn save_for(
 ) -> Result<Summary, Error> {
     let SaveContext { holder, log, damaged, logged_until_ms } = context;
     let work = async {
-        let mut manifest = wanted(cluster, options).await?;
+        let (mut manifest, deletion_mark) = wanted(cluster, options).await?;
         let mut inventory = repository.inventory().await?;
         let mut warnings = Vec::from_iter(inventory.errors().map(ToString::to_string));
         let newest_ms = inventory.backups.last().map_or(0, |backup| backup.time_ms);
@@ -104,11 +104,13 @@ pub(super) async fn save_for(
         let saver = Saver { cluster, holder, log, progress, chunks, has_bulk_steps, large, needed };
         manifest.interim = matches!(log, LogUse::Interim(_));
         let (former_cut, mut cut) = (inventory.cuts.remove(&before.id()), None);
+        let former_mark = former_cut.as_ref().map_or(0, |cut| cut.deletion_mark);
         let has_accounts = ClusterVersion(manifest.cluster_version) >= ClusterVersion::ACCOUNTS;
         // An interim backup keeps earlier states, which it cannot bring to a cut unless they had one.
         if has_accounts && manifest.only.is_empty() && (former_cut.is_some() || !manifest.interim) {
             let writer = TailWriter { saver: &saver, repository, held: Default::default() };
-            cut = Some(writer.save(&mut manifest, &before, former_cut.unwrap_or_default()).await?);
+            let saved = writer.save(&mut manifest, &before, former_cut.unwrap_or_default()).await?;
+            cut = Some(Cut { deletion_mark, ..saved });
         } else {
             saver.machines(&mut manifest, &before).await?;
         }
@@ -121,7 +123,7 @@ pub(super) async fn save_for(
             )));
         }
         manifest.archives_log = !matches!(log, LogUse::None);
-        if manifest.interim && adds_nothing(&manifest, &before) {
+        if manifest.interim && adds_nothing(&manifest, &before) && !has_deleted(former_mark, deletion_mark) {
             return Ok(Summary { manifest: before, added_bytes: saver.chunks.added_bytes(), warnings });
         }
         // Later than its states and than all other backups, even if this computer's clock is behind.
@@ -141,15 +143,18 @@ fn adds_nothing(new: &Manifest, before: &Manifest) -> bool {
     wall_ms <= new.wall_ms && *before == Manifest { time_ms, wall_ms, interim, ..new.clone() }
 }
 
-/// The part of the cluster that the options select, without contents.
-pub(super) async fn wanted(cluster: &impl BackupEndpoint, options: &SaveOptions) -> Result<Manifest, Error> {
-    let mut manifest = describe(cluster).await?;
-    let Some(name) = &options.machine else { return Ok(manifest) };
+/// The part of the cluster that the options select, without contents, and its deletion mark.
+pub(super) async fn wanted(
+    cluster: &impl BackupEndpoint,
+    options: &SaveOptions,
+) -> Result<(Manifest, u64), Error> {
+    let (mut manifest, deletion_mark) = describe_marked(cluster).await?;
+    let Some(name) = &options.machine else { return Ok((manifest, deletion_mark)) };
     manifest.machines.retain(|machine| machine.name == *name);
     if manifest.machines.is_empty() {
         return Err(Error::NotFound(format!("there is no machine {name:?}; see `statehouse machine list`")));
     }
-    Ok(Manifest { only: name.clone(), rules: None, destinations: Default::default(), ..manifest })
+    Ok((Manifest { only: name.clone(), rules: None, destinations: Default::default(), ..manifest }, 0))
 }
 
 /// Copies states and components.

@@ -174,7 +174,7 @@ impl<C: BackupEndpoint> ScheduleWorker<'_, C> {
 
     /// Waits for the schedule's lock, and works until the stop.
     async fn attempt(&self, scrubber: &mut Scrubber) -> Result<(), Error> {
-        let series = wanted(self.route.cluster, self.route.options).await?;
+        let (series, _) = wanted(self.route.cluster, self.route.options).await?;
         if self.schedule.archive_log {
             self.route.hold_for_takeover(&series).await?;
         }

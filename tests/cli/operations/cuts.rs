@@ -219,6 +219,8 @@ fn an_archive_restores_all_or_no_payments_of_a_machine_that_it_has_missed() {
     second.succeeds();
     assert_eq!(restored(&node, &[&location], ["a", "z"]), [105, 107]);
     assert_eq!(restored(&node, &[&location, "--to", &moment], ["a", "z"]), [100, 100]);
+    let periods = listed(&location)["restorable"].clone();
+    assert_eq!(periods.as_array().unwrap().len(), 2, "the machine's life is listed as restorable: {periods}");
 }
 
 #[test]
