@@ -73,6 +73,30 @@ groups:
           summary: "The disk of {{ $labels.instance }} is full, and commands that add data are refused."
           description: Enlarge the disk or delete data. The node resumes by itself.
 
+      - alert: StatehouseDiskStalled
+        expr: statehouse_log_write_pending_seconds > 3 or statehouse_disk_slow == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has stalled, or is too slow to lead."
+          description: Repair the disk, or remove the node.
+
+      - alert: StatehouseDamage
+        expr: statehouse_damage == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Damage on the disk of {{ $labels.instance }} is not healed."
+          description: Run `statehouse doctor`.
+
+      - alert: StatehouseClockWrong
+        expr: abs(statehouse_clock_offset_seconds) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from those of most nodes."
+          description: Run NTP on all nodes.
+
       - alert: StatehouseDiskSlow
         expr: histogram_quantile(0.99, rate(statehouse_log_write_seconds_bucket[5m])) > 0.25
         for: 10m

@@ -195,7 +195,10 @@ impl Daemon {
             }
             fault = node.failed() => Some(fault),
         };
-        notify_supervisor(NotifyState::Stopping);
+        // After a fault the process may start again, and systemd would kill it for not stopping.
+        if fault.is_none() {
+            notify_supervisor(NotifyState::Stopping);
+        }
         tokio::select! {
             () = service.stop_after(fault.as_ref()) => {}
             signal = signals.next() => {

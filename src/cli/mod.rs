@@ -53,6 +53,7 @@ mod module;
 mod outbox;
 mod output;
 mod query;
+mod restart;
 mod secrets;
 mod serve;
 mod session;

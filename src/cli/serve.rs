@@ -8,6 +8,7 @@ use serde_json::json;
 use super::audit::{self, NodeAudit};
 use super::backups::backup::NodeBackups;
 use super::lifecycle::{self, Daemon, StoppedEarly};
+use super::restart;
 use super::telemetry::Collector;
 use super::tls::{self, NodeTls};
 use super::{ExitCode, Global, Usage, client_urls, output, signals, telemetry};
@@ -16,6 +17,7 @@ use crate::api::{self, Server};
 use crate::client::Client;
 use crate::config::{self, ConfigFile, EtcdListen, Listen};
 use crate::node::config::NodeConfig;
+use crate::time::Clock;
 use crate::toolchain::terminal::text;
 
 /// Run a node
@@ -149,7 +151,7 @@ impl Serve {
         let node = NodeConfig {
             peer_tls: tls::for_peers(&file.tls)?,
             peer_names: file.tls.peer_names.clone(),
-            ..lifecycle::node_config(&file, data_dir, &listen, joining)?
+            ..lifecycle::node_config(&file, data_dir.clone(), &listen, joining)?
         };
         let audit = audit::of_node(&file.audit)?;
         let backups = self.backups.schedule(&file.backup)?;
@@ -162,14 +164,17 @@ impl Serve {
         }
         let name = file.etcd_machine.as_deref().unwrap_or(config::ETCD_MACHINE);
         let first_machine = file.first_machine.unwrap_or(true).then_some(name);
+        let begun = Clock::start();
+        let heal = |error: &anyhow::Error| restart::if_damaged(error, &data_dir, begun);
         let daemon = match lifecycle::start(node, server, &listen, file.limits, first_machine).await {
             Err(why) if why.is::<StoppedEarly>() => {
                 tracing::info!("stopped: {why}");
                 return Ok(ExitCode::SUCCESS);
             }
-            started => started?,
+            started => started.inspect_err(heal)?,
         };
-        if let Some(path) = &self.rescue_token {
+        if let Some(path) = self.rescue_token.as_ref().filter(|path| restart::count() == 0 || !path.exists())
+        {
             super::users::auth::write_rescue_token(&daemon.node, path)?;
         }
         if let Some((repository, schedule)) = backups {
@@ -177,7 +182,7 @@ impl Serve {
         }
         lifecycle::notify_supervisor(sd_notify::NotifyState::Ready);
         announce(&daemon, global.json)?;
-        daemon.until_end().await
+        daemon.until_end().await.inspect_err(heal)
     }
 
     /// Merges the configuration file with the flags, which take precedence.

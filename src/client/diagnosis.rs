@@ -66,18 +66,24 @@ fn examine(nodes: &[NodeOverview], outdated_machines: &[String]) -> Vec<Finding>
         let check = HealthCheck { name: name.into(), problem, fails: false };
         findings.push(Finding { node: node.into(), check });
     };
+    let mut offsets_ms =
+        Vec::from_iter(nodes.iter().flat_map(|node| &node.report).map(|it| it.clock_offset_ms));
+    offsets_ms.sort_unstable();
+    // The answering node's clock may be the wrong one. Of two clocks, neither is known to be right.
+    let (usual_ms, others) = match offsets_ms.len() {
+        ..3 => (0, "the answering node's"),
+        count => (offsets_ms[count / 2], "most nodes'"),
+    };
     for node in nodes {
         let name = &*node.member.name;
         match &node.report {
             Err(why) => warn(name, "report", format!("not examined, because {why}: look at its log")),
-            Ok(report) if report.clock_offset_ms.unsigned_abs() > CLOCK_OFFSET_MS_MAX => {
-                let offset = report.clock_offset_ms;
+            Ok(report) if report.clock_offset_ms.abs_diff(usual_ms) > CLOCK_OFFSET_MS_MAX => {
+                let offset = report.clock_offset_ms - usual_ms;
                 warn(
                     name,
                     "clock",
-                    format!(
-                        "its clock differs by {offset:+} ms from the answering node's: run NTP on all nodes"
-                    ),
+                    format!("its clock differs by {offset:+} ms from {others}: run NTP on all nodes"),
                 );
             }
             Ok(_) => {}

@@ -463,3 +463,45 @@ tests:
               description: >-
                 An operator or a restore paused it. Review the entries with `statehouse outbox list orders`,
                 then run `statehouse outbox resume orders`.
+
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_log_write_pending_seconds{job="statehouse", instance="a"}', values: "0+60x60"}
+      - {series: 'statehouse_log_write_pending_seconds{job="statehouse", instance="b"}', values: "0 5 0x60"}
+    alert_rule_test:
+      - {alertname: StatehouseDiskStalled, eval_time: 0m, exp_alerts: []}
+      - alertname: StatehouseDiskStalled
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: statehouse, instance: a}
+            exp_annotations:
+              summary: The disk of a has stalled, or is too slow to lead.
+              description: Repair the disk, or remove the node.
+
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_damage{job="statehouse", instance="a"}', values: "1x60"}
+      - {series: 'statehouse_damage{job="statehouse", instance="b"}', values: "1 1 0x60"}
+    alert_rule_test:
+      - {alertname: StatehouseDamage, eval_time: 0m, exp_alerts: []}
+      - alertname: StatehouseDamage
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: statehouse, instance: a}
+            exp_annotations:
+              summary: Damage on the disk of a is not healed.
+              description: Run `statehouse doctor`.
+
+  - interval: 1m
+    input_series:
+      - {series: 'statehouse_clock_offset_seconds{job="statehouse", instance="a"}', values: "-40x60"}
+      - {series: 'statehouse_clock_offset_seconds{job="statehouse", instance="b"}', values: "0x60"}
+    alert_rule_test:
+      - {alertname: StatehouseClockWrong, eval_time: 0m, exp_alerts: []}
+      - alertname: StatehouseClockWrong
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse, instance: a}
+            exp_annotations:
+              summary: The clock of a differs from those of most nodes.
+              description: Run NTP on all nodes.

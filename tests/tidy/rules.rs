@@ -61,7 +61,7 @@ const NODE_LAYERS: &[&[&str]] = &[
     &["cluster"],
     &["users", "issuers", "outbox::operator", "upgrades"],
     &["report", "call_reports"],
-    &["live"],
+    &["live", "healing", "supervision"],
     &["machines", "leases", "watches", "consistency", "health", "outbox::delivery"],
     &["tables"],
     &["modules"],
@@ -76,8 +76,18 @@ const NODE_LAYERS: &[&[&str]] = &[
     &NODE_SHARED,
 ];
 /// The lowest layer of `src/server/node`. Its files may also use each other.
-const NODE_SHARED: [&str; 8] =
-    ["config", "disk", "requester", "allowance", "rpc", "background", "request_tracker", "metrics"];
+const NODE_SHARED: [&str; 10] = [
+    "cluster_clock",
+    "vitals",
+    "config",
+    "disk",
+    "requester",
+    "allowance",
+    "rpc",
+    "background",
+    "request_tracker",
+    "metrics",
+];
 /// The only folder that may add methods to `Node`.
 const NODE_FACADE: &str = "src/server/node/facade/";
 

@@ -4,7 +4,8 @@
 //! - `upgrade`, `rollback`: change the module; `rehearse`, `replay`: try a module on the machine's inputs
 //! - `delete`: deletes a machine; `external_effects`: prints how that or a rollback affects others
 //! - `rows`: exports and imports rows; `explain`: prints why a replica halted
-//! - `logs`: prints lines and crashes; `figures`: prints the figures by function
+//! - `logs`: prints lines and crashes; `figures`: prints the figures by function; `rewind`: sets the time
+//!   back
 
 pub(super) mod delete;
 pub(super) mod explain;
@@ -13,6 +14,7 @@ mod figures;
 mod logs;
 pub(super) mod rehearse;
 pub(super) mod replay;
+mod rewind;
 pub(super) mod rollback;
 pub(super) mod rows;
 pub(super) mod upgrade;
@@ -39,6 +41,7 @@ use crate::catalog::{REPLICAS_DEFAULT, REPLICAS_MAX};
 use crate::client::Client;
 use crate::config::ETCD_MACHINE;
 use crate::error::Error;
+use crate::id::ClusterVersion;
 use crate::id::{Digest, NodeId, Revision};
 use crate::kv::Call;
 use crate::kv::messages::RangeRequest;
@@ -114,6 +117,7 @@ pub enum Machine {
     #[command(flatten)]
     Versions(VersionCommand),
     Replay(ReplayCommand),
+    Rewind(rewind::RewindCommand),
     /// List all machines
     #[command(after_help = "Examples:\n  \
             statehouse machine list\n  \
@@ -133,7 +137,7 @@ pub enum Machine {
         /// Name of the machine
         name: String,
     },
-    /// Compare a machine's replicas with each other
+    /// Compare a machine's replicas with each other, and check the checksums on their disks
     #[command(
         after_help = "The leader writes its state hash to the log, and each replica compares its own at that \
             index. A replica that differs halts and serves no reads. Waits for replicas that still compile \
@@ -143,6 +147,9 @@ pub enum Machine {
     Verify {
         /// Name of the machine
         name: String,
+        /// Only compare the hashes, which takes no longer for a large machine
+        #[arg(long)]
+        quick: bool,
     },
     /// Replace a replica's state with the leader's
     #[command(
@@ -232,7 +239,8 @@ impl Machine {
             }
             Machine::Logs(command) => command.run(global, &client).await,
             Machine::Describe { name } => describe(global, &client, &name).await,
-            Machine::Verify { name } => verify(global, &client, &name).await,
+            Machine::Verify { name, quick } => verify(global, &client, &name, quick).await,
+            Machine::Rewind(command) => command.run(global, &client).await,
             Machine::Reseed { name, node } => {
                 let index = client.reseed_machine(&name, &node).await?;
                 let text = format!("the replica on {node} serves again, from index {index} on");
@@ -336,11 +344,30 @@ async fn describe(global: &Global, client: &Client, name: &str) -> anyhow::Resul
     typed::print_description(global, interface.as_ref(), description.as_ref())
 }
 
-async fn verify(global: &Global, client: &Client, name: &str) -> anyhow::Result<()> {
+/// Has the replicas read their checksums, and adds the problems to `replicas`.
+async fn scrub(client: &Client, name: &str, replicas: &mut [VerifiedReplica]) -> Result<(), Error> {
+    if client.status().await.is_ok_and(|status| status.cluster_version < ClusterVersion::AGREED_TIME) {
+        output::notice("the checksums were not read: that needs release 0.5.0 on all nodes");
+        return Ok(());
+    }
+    let _progress = Progress::start("reading the checksums on the disks");
+    let mut problems = client.scrub_machine(name).await?.problems;
+    for replica in replicas.iter_mut().filter(|replica| replica.standing.is_ok()) {
+        if let Some(problem) = problems.remove(&replica.node.0) {
+            replica.standing = Err(problem);
+        }
+    }
+    Ok(())
+}
+
+async fn verify(global: &Global, client: &Client, name: &str, is_quick: bool) -> anyhow::Result<()> {
     let progress = Progress::start("waiting for the replicas, which may be compiling the module");
-    let verified = client.verify_machine(name).await?;
+    let mut verified = client.verify_machine(name).await?;
     drop(progress);
     let names = Names::of(client).await?;
+    if !is_quick {
+        scrub(client, name, &mut verified.replicas).await?;
+    }
     if global.json {
         let replica = |replica: &VerifiedReplica| {
             let (index, hash) = replica.standing.clone().ok().unzip();

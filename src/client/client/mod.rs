@@ -498,6 +498,26 @@ impl Client {
         Ok(Index(long_client.call(RetryPolicy::Always, message, call).await?.applied_index))
     }
 
+    /// Has every replica of a machine check its checksums. Returns the problems by the ids of their nodes.
+    #[doc(hidden)]
+    pub async fn scrub_machine(&self, name: &str) -> Result<v1::ScrubMachineResponse, Error> {
+        let message = v1::ScrubMachineRequest { name: name.into() };
+        let call = |channel, message| async move { MachinesClient::new(channel).scrub(message).await };
+        self.clone().with_timeout(RESEED_TIMEOUT).call(RetryPolicy::Always, message, call).await
+    }
+
+    /// Sets the time of a machine that is in the future back to the cluster's, or only describes that.
+    #[doc(hidden)]
+    pub async fn rewind_machine(
+        &self,
+        name: &str,
+        dry_run: bool,
+    ) -> Result<v1::RewindMachineResponse, Error> {
+        let message = v1::RewindMachineRequest { name: name.into(), dry_run };
+        let call = |channel, message| async move { MachinesClient::new(channel).rewind(message).await };
+        self.call(RetryPolicy::Always, message, call).await
+    }
+
     /// Explains why a machine's replica on a node, given by name or id, has halted, and where it diverged
     /// from the others.
     ///

@@ -74,8 +74,8 @@ impl Peer {
             .tcp_nodelay(true)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .http2_keep_alive_interval(std::time::Duration::from_secs(20))
-            .keep_alive_timeout(std::time::Duration::from_secs(10));
+            .http2_keep_alive_interval(std::time::Duration::from_secs(4))
+            .keep_alive_timeout(std::time::Duration::from_secs(6));
         let rejection = Rejection::default();
         let channel = match &tls {
             None => endpoint.connect_lazy(),

@@ -14,6 +14,7 @@ mod server;
 mod v1;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{ConnectInfo, State};
@@ -60,12 +61,18 @@ async fn metrics(
     ([(header::CONTENT_TYPE, METRICS_TYPE)], context.node.metrics().await).into_response()
 }
 
+/// A node whose write to the log takes this long, while the other disks work, is not healthy.
+const STALL_MAX: Duration = Duration::from_secs(20);
+
 /// A node that is starting or stopping is healthy; one that has stopped after a fault is not, and needs a
 /// restart.
 async fn health(State(context): State<Arc<ServiceContext>>) -> (StatusCode, String) {
     match context.node.ready() {
         Err(error @ (Error::Fault(_) | Error::Damaged(_))) => {
             (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))
+        }
+        _ if context.node.has_stalled_alone(STALL_MAX) => {
+            (StatusCode::SERVICE_UNAVAILABLE, "the disk has stalled\n".into())
         }
         _ => (StatusCode::OK, "ok\n".into()),
     }

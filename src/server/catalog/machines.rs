@@ -8,11 +8,19 @@ use super::placement::Load;
 use super::record::{MachineRecord, MachineUpgraded, RefusalCode, ReplicaRecord};
 use super::store::{ChangeError, Store, refuse};
 use super::{RemoveModule, check_name, check_replicas, keys, modules};
+use crate::error::Fault;
 use crate::id::ClusterVersion;
 use crate::machine::outcome::Context;
+use crate::machine::view::{Table, View};
 
 /// The most machines whose replicas one command changes for a node that joins or leaves.
 pub(crate) const STEP_MACHINES_MAX: usize = 2_000;
+
+/// How many machines the catalog in `view` has ever had.
+pub(crate) fn created_machines(view: &dyn View) -> Result<u64, Fault> {
+    let last = view.get(Table::Store, keys::LAST_GROUP)?;
+    Ok(last.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes))
+}
 
 pub(super) fn create(
     store: &mut Store,

@@ -40,7 +40,7 @@ pub(crate) use self::destinations::DestinationChange;
 pub use self::destinations::{Destination, Header};
 pub use self::guest::CatalogGuest;
 pub(crate) use self::issuers::{IssuerChange, KeyChange};
-pub(crate) use self::machines::STEP_MACHINES_MAX;
+pub(crate) use self::machines::{STEP_MACHINES_MAX, created_machines};
 pub(crate) use self::modules::{RemovalStep, RemoveModule};
 pub use self::nodes::{VOTERS_MAX, removed};
 pub use self::record::{

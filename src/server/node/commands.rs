@@ -150,13 +150,16 @@ impl Commands {
         let _inside = self.lifecycle.enter()?;
         let found = self.router.find_ready(machine).await?;
         let mut answered = Err(Error::NotLeader { leader: None });
-        if !found.is_read_elsewhere() {
+        let is_elsewhere = || found.is_read_elsewhere() || self.router.yields(found.record.group());
+        if !is_elsewhere() {
             answered = self.query_open(requester, found.clone(), request.clone(), consistency).await;
         }
-        // Also if the replica has moved away during the query.
-        if answered.is_err()
-            && (found.is_read_elsewhere() || matches!(answered, Err(Error::NotLeader { .. })))
-        {
+        // Also if that has begun during the query, or if a file of this node is damaged.
+        let is_local = |why: &Error| {
+            matches!(why, Error::NotLeader { .. })
+                || matches!(why, Error::Damaged(_) | Error::Fault(_)) && found.record.replicas.len() > 1
+        };
+        if answered.as_ref().is_err_and(|why| is_local(why) || is_elsewhere()) {
             answered = Box::pin(self.query_elsewhere(requester, &found.record, request, consistency)).await;
         }
         match answered {

@@ -4,6 +4,7 @@
 
 mod access;
 mod guards;
+mod hardware;
 mod idempotency;
 mod indexes;
 mod lag;
@@ -39,8 +40,6 @@ use crate::tls::{self, TlsServer, TlsStatus};
 const DAY_SECONDS: i64 = 86_400;
 /// A certificate that expires within this many days causes a warning.
 const CERTIFICATE_DAYS_MIN: i64 = 14;
-/// A disk that takes longer for a synced write on average causes a warning.
-const LOG_WRITE_MS_MAX: u64 = 50;
 /// A lower limit on open files causes a warning.
 const OPEN_FILES_MIN: u64 = 4_096;
 /// An outbox, or the idempotency keys of a user, cause a warning above this share of their limit.
@@ -93,6 +92,7 @@ impl Health {
             ("lag", self.lagging_replicas()),
             ("disk", self.low_disk()),
             ("disk_speed", self.slow_disk()),
+            ("damage", self.damage()),
             ("tasks", self.dead_tasks()),
             ("certificates", self.certificate_problem()),
             ("peer_access", self.open_peer_port()),
@@ -140,20 +140,17 @@ impl Health {
         }
         metrics.certificate_expiry.set(self.first_expiry(&self.tls_in_use()).map_or(0, |(at, _)| at));
         metrics.apply_lag.set(self.lags().first().map_or(0.0, |(_, lag_ms)| *lag_ms as f64 / 1e3));
+        metrics.log_write_pending.set(context.log.disk_speed().pending_ms as f64 / 1e3);
+        metrics.disk_slow.set(context.vitals.is_slow().into());
+        metrics.damage.set(self.damage().is_some().into());
+        metrics
+            .clock_offset
+            .set((context.clock.now().wall_ms as f64 - context.cluster_clock.wall_ms() as f64) / 1e3);
         metrics.dead_task_count.set(metrics.dead_tasks.names().len() as i64);
     }
 
     fn reachable_nodes(&self) -> BTreeSet<NodeId> {
         self.peers.members().into_iter().filter(|member| member.reachable).map(|member| member.node).collect()
-    }
-
-    fn unreachable_peers(&self) -> Option<Problem> {
-        let silent = self.peers.members().into_iter().filter(|member| !member.reachable);
-        let names = listed(silent.map(|member| member.name).collect())?;
-        Some(Problem::Warning(format!(
-            "cannot reach the nodes {names}: start them, check the network, or `statehouse member remove` \
-             them"
-        )))
     }
 
     fn machines_without_majority(&self) -> Vec<String> {
@@ -178,8 +175,11 @@ impl Health {
 
     fn halted_machines(&self) -> Option<Problem> {
         let names = listed(self.machines_where(|machine| match &machine.open {
-            Ok(open) => open.replica.halted().is_some(),
-            Err(why) => matches!(why, NotOpen::Broken(_)),
+            Ok(open) => open.replica.halted().is_some() && !open.replica.is_damaged(),
+            Err(why) => {
+                matches!(why, NotOpen::Broken(_))
+                    && !self.module_cache.damaged().contains_key(&machine.module)
+            }
         }))?;
         Some(Problem::Failure(format!(
             "the replicas of {names} are halted: see `statehouse machine explain`, then `statehouse machine \
@@ -201,7 +201,8 @@ impl Health {
     fn low_disk(&self) -> Option<Problem> {
         let space = DiskSpace::of(self.directory.root())?;
         let rest = format!(
-            "{} of {} are free. Enlarge it, delete a machine, or delete keys and run `statehouse kv compact`",
+            "{} of {} are free. Enlarge it, delete a machine, `statehouse table delete` rows, or delete \
+             keys and run `statehouse kv compact`",
             HumanBytes(space.free_bytes),
             HumanBytes(space.total_bytes)
         );
@@ -210,16 +211,6 @@ impl Health {
             DiskLevel::Low => Some(Problem::Warning(format!("the disk is nearly full: {rest}"))),
             _ => Some(Problem::Failure(format!("the disk is full, and writes are refused: {rest}"))),
         }
-    }
-
-    fn slow_disk(&self) -> Option<Problem> {
-        let took_ms = self.context.metrics.stages.recent_log_write_ns() / 1_000_000;
-        (took_ms > LOG_WRITE_MS_MAX).then(|| {
-            Problem::Warning(format!(
-                "a synced write takes {took_ms} ms, more than {LOG_WRITE_MS_MAX}: give the node an SSD of \
-                 its own"
-            ))
-        })
     }
 
     fn dead_tasks(&self) -> Option<Problem> {

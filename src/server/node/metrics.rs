@@ -151,6 +151,11 @@ pub struct HealthMetrics {
     pub dead_task_count: Gauge,
     pub apply_lag: Gauge<f64, std::sync::atomic::AtomicU64>,
     pub appends_ignored: Counter,
+    pub log_write_pending: Gauge<f64, std::sync::atomic::AtomicU64>,
+    pub disk_slow: Gauge,
+    pub damage: Gauge,
+    pub scrubs: Counter,
+    pub clock_offset: Gauge<f64, std::sync::atomic::AtomicU64>,
     pub backup_interval: Gauge,
     pub backup_last_success: Gauge,
     pub backup_failures: Counter,
@@ -199,6 +204,12 @@ impl HealthMetrics {
         let (lag, ignored) = (self.apply_lag.clone(), self.appends_ignored.clone());
         registry.register("apply_lag_seconds", "The longest wait of a committed entry on this node", lag);
         registry.register("appends_ignored", "Appends that followers with a full backlog ignored", ignored);
+        let (pending, offset) = (self.log_write_pending.clone(), self.clock_offset.clone());
+        registry.register("log_write_pending_seconds", "The age of the unfinished write to the log", pending);
+        registry.register("clock_offset_seconds", "How far this clock is ahead of the cluster's", offset);
+        registry.register("disk_slow", "1 while the disk is too slow to lead", self.disk_slow.clone());
+        registry.register("damage", "1 while damage on the disk is not healed", self.damage.clone());
+        registry.register("scrubs", "Complete passes over the checksums on the disk", self.scrubs.clone());
         let gaps = self.backup_archive_gaps.clone();
         registry.register("backup_archive_gaps", "Gaps in the archived log", gaps);
         registry.register("backup_failures", "Scheduled backups that failed", self.backup_failures.clone());

@@ -15,7 +15,7 @@
 //! - `users`: users, roles and their limits; `upgrades`: rehearsals, guards, rollbacks and replay files;
 //!   `outbox::operator`: operators' changes of outboxes and destinations; `issuers`: end users' providers
 //! - `report`: the status of nodes and replicas; `call_reports`: the logs and figures of machines
-//! - `live`: live queries
+//! - `live`: live queries; `healing`: finds and heals damage; `supervision`: bad disks, clocks and links
 //! - `machines`: creates, upgrades and deletes machines; [`leases`], with sessions; [`watches`];
 //!   `consistency`: compares and repairs replicas; `health`: health checks;
 //!   `outbox::delivery`: fires timers, and delivers messages and webhooks
@@ -34,7 +34,7 @@
 //!
 //! All may use the shared files:
 //! - [`config`]: the settings; `requester`: a request's user; `allowance`: the limits of strangers
-//! - `rpc`: the requests between nodes
+//! - `rpc`: the requests between nodes; `vitals`: the results of probes; `cluster_clock`: the agreed time
 //! - `background`: low-priority threads; `request_tracker`: requests in flight; `metrics`; `disk`: full disks
 
 mod allowance;
@@ -44,12 +44,14 @@ mod balancer;
 mod base;
 mod call_reports;
 mod cluster;
+mod cluster_clock;
 mod commands;
 pub mod config;
 mod consistency;
 mod disk;
 mod dispatch;
 mod facade;
+mod healing;
 mod health;
 mod issuers;
 pub mod leases;
@@ -72,11 +74,13 @@ mod rpc;
 #[cfg(test)]
 mod simulation;
 mod startup;
+mod supervision;
 mod tables;
 mod threads;
 mod upgrades;
 mod upkeep;
 mod users;
+mod vitals;
 pub mod watches;
 
 // The former names of modules, for programs that use them.
@@ -84,6 +88,7 @@ pub mod watches;
 pub(crate) use self::allowance::Stranger;
 pub use self::backups::recover::{Recovery, SurvivingMachine};
 pub(crate) use self::balancer::{BalanceReport, MoveReport};
+pub(crate) use self::cluster_clock::ClusterClock;
 pub use self::facade::Node;
 pub(crate) use self::live::{LiveFeed, LivePermit};
 pub(crate) use self::machines::UpgradeOptions;

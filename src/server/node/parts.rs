@@ -14,6 +14,7 @@ use super::cluster::reconcile::Reconciler;
 use super::cluster::replication_controller::ReplicationController;
 use super::commands::Commands;
 use super::consistency::ConsistencyChecker;
+use super::healing::Healer;
 use super::health::Health;
 use super::issuers::Issuers;
 use super::leases::Leases;
@@ -26,6 +27,7 @@ use super::outbox::operator::destinations::Destinations;
 use super::replica::open::StartupState;
 use super::report::Reports;
 use super::router::Router;
+use super::supervision::Supervision;
 use super::tables::Tables;
 use super::threads::Threads;
 use super::upgrades::rehearsals::Rehearsals;
@@ -71,6 +73,8 @@ pub(in crate::node) struct NodeParts {
     pub controller: Arc<ReplicationController>,
     pub backups: Arc<Backups>,
     pub balancer: Arc<Balancer>,
+    pub healer: Arc<Healer>,
+    pub supervision: Arc<Supervision>,
     pub threads: Mutex<Option<Threads>>,
     /// The startup task, which opens the machines.
     pub startup_task: Mutex<Option<JoinHandle<Result<(), Error>>>>,
@@ -80,7 +84,7 @@ thread_safe!(NodeParts: base, router, modules, commands, machines, leases, deliv
     snapshot_transfers, disk_upkeep, health, reports, users, outboxes, destinations, membership, reconciler,
     call_reports, live,
     controller, backups, safeguards, threads, versions, replays, rehearsals, balancer, tables,
-    issuers, startup_task);
+    issuers, healer, supervision, startup_task);
 
 impl NodeParts {
     /// Builds the router and the features. `found` has the logs and states of the machines to be opened.
@@ -91,6 +95,7 @@ impl NodeParts {
         let machines = Arc::new(Machines::new(&base, &router, &modules));
         let versions = Arc::new(Versions::new(&base, &router, &modules, &machines));
         let leases = Arc::new(Leases::new(&base, &router));
+        let consistency = Arc::new(ConsistencyChecker::new(&base, &router, &modules));
         let health = Arc::new(Health::new(&base));
         let reports = Arc::new(Reports::new(&base, &router, &health));
         let users = Arc::new(Users::new(&base, &router, &reports));
@@ -102,7 +107,9 @@ impl NodeParts {
             deliveries: Arc::new(Deliveries::new(&base, &router)),
             watches: Arc::new(WatchServer::new(&base, &router, &modules, &commands)),
             live: Arc::new(LiveServer::new(&base, &router, &commands)),
-            consistency: Arc::new(ConsistencyChecker::new(&base, &router, &modules)),
+            healer: Arc::new(Healer::new(&base, &router, &modules, &consistency)),
+            supervision: Arc::new(Supervision::new(&base, &router)),
+            consistency,
             snapshot_transfers: Arc::new(SnapshotTransfers::new(&base, &router)),
             disk_upkeep: Arc::new(DiskUpkeep::new(&base, &router, &commands)),
             versions,

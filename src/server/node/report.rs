@@ -167,6 +167,7 @@ impl Reports {
                 health.seed_problems(),
                 health.idempotency_problems(),
                 health.access_problems(),
+                health.time_problems(),
             ]
             .concat()
         };
@@ -218,6 +219,7 @@ impl Reports {
         let published = self.registry.replica_of(group).map(|replica| replica.read_state().applied.index);
         let machine = self.registry.by_group(group);
         let halted = machine.and_then(|machine| machine.info().replica).and_then(|replica| replica.halted);
+        let halted = halted.or_else(|| self.registry.replica_of(group)?.halted());
         let Some(status) = status else {
             let why = halted.unwrap_or_else(|| "it is not open there yet".into());
             return Err(Error::Unavailable(why));

@@ -9,8 +9,10 @@ use tokio::sync::watch;
 
 use super::base::Base;
 use super::cluster::join::Joined;
+use super::cluster_clock::ClusterClock;
 use super::config::NodeConfig;
 use super::disk::DiskAlarms;
+use super::healing;
 use super::lifecycle::Lifecycle;
 use super::local_catalog;
 use super::metrics::{Metrics, Stages};
@@ -35,6 +37,7 @@ use super::upkeep::machine_gc::Removal;
 use super::upkeep::{checkpoint, disk_space, resident_snapshots};
 use crate::catalog::Catalog;
 use crate::channel;
+use crate::entry::{EntryKind, GroupLog};
 use crate::error::{Error, Fault};
 use crate::id::GroupId;
 use crate::limit::Limit;
@@ -43,7 +46,6 @@ use crate::storage::directory::Directory;
 use crate::storage::log::{LogDb, LogThread};
 use crate::storage::modules::Modules;
 use crate::storage::snapshot::Snapshots;
-use crate::storage::state::StateDb;
 use crate::time::{self, Clock};
 use crate::wasm::Engine;
 use crate::watch::Budget;
@@ -60,7 +62,7 @@ pub(super) struct StartedNode {
 pub(super) fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Error> {
     let Joined { directory, net } = joined;
     let (log_db, logs) = LogDb::open(&directory.log())?;
-    let (state, opened) = StateDb::open(&directory.state(), config.state_sizes())?;
+    let (state, opened) = healing::open_state(&directory.state(), config.state_sizes(), &logs)?;
     // Each database keeps the directory locked for as long as it is in use.
     log_db.hold(directory.hold());
     state.hold(directory.hold());
@@ -81,6 +83,10 @@ pub(super) fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Er
         state: Arc::new(state),
         snapshots,
         raft_loop,
+        cluster_clock: Arc::new(ClusterClock::new(clock, is_alone(&directory, &found) || net.is_none())),
+        vitals: Default::default(),
+        damage: Mutex::new(healing::known_damage(&directory.state(), &found)?),
+        streamed: Mutex::default(),
         net,
         background_tasks,
         roles: watch::Sender::new(0),
@@ -124,6 +130,16 @@ pub(super) fn open(config: NodeConfig, joined: Joined) -> Result<StartedNode, Er
     Ok(StartedNode { parts, foreseen, background_tasks: queued_tasks })
 }
 
+/// Whether this node has founded its cluster, and no other has joined.
+fn is_alone(directory: &Directory, found: &StartupState) -> bool {
+    let has_others = |log: &GroupLog| {
+        log.membership.1.voters.len() > 1
+            || log.entries.iter().any(|entry| entry.kind == EntryKind::Membership)
+    };
+    directory.identity().is_none_or(|identity| identity.contacts.is_empty())
+        && !found.logs.get(&GroupId::CATALOG).is_some_and(has_others)
+}
+
 /// Starts the threads that apply entries, write checkpoints and snapshots, and delete removed machines.
 fn start_threads(
     config: &NodeConfig,
@@ -133,8 +149,7 @@ fn start_threads(
     [ready, bulk, long]: [channel::Receiver<Option<Arc<Replica>>>; 3],
     log: LogThread,
 ) -> Result<(Threads, Arc<Removal>), Fault> {
-    let raft_thread =
-        context.raft_loop.start(raft_config(config, directory), context.clock, context.clone())?;
+    let raft_thread = context.raft_loop.start(raft_config(config, directory), context.clone())?;
     let start = |pool, ready| Workers::start(config.apply_workers, pool, ready, context.clone());
     let (workers, heavy_workers) =
         (start(Pool::Normal, ready)?, [start(Pool::Bulk, bulk)?, start(Pool::Long, long)?]);
@@ -144,7 +159,7 @@ fn start_threads(
     let (removal, removing) = Removal::start(context.clone())?;
     let threads = Threads {
         disk_monitor: disk_space::start_monitor(config, context.clone())?,
-        reclaimer: disk_space::start_reclaimer(context.clone())?,
+        reclaimer: disk_space::start_reclaimer(context.clone(), registry.clone())?,
         snapshotter,
         checkpointer,
         raft_thread,

@@ -218,6 +218,14 @@ impl Hub {
         wakers.into_iter().for_each(Waker::wake);
     }
 
+    /// Wakes all watchers. Each goes on where it was.
+    #[doc(hidden)]
+    pub fn wake_all(&self) {
+        let mut wakers = Vec::new();
+        self.send_all_away(&mut self.present.lock(), &mut wakers);
+        wakers.into_iter().for_each(Waker::wake);
+    }
+
     /// Ends all watches with an error, and refuses new ones until [`reset`](Hub::reset).
     pub fn end(&self, why: &Error) {
         let mut present = self.present.lock();

@@ -77,6 +77,7 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
             (Need::OfMachine, &["UpgradeWithDataLoss", "RollbackWithDataLoss"], &["CompareTables"]),
             (Need::OfCalls, &[], &["Describe"]),
             (Need::NewMachine, &["Create"], &[]),
+            (Need::OfMachine, &["Rewind"], &["Scrub"]),
             (ADMINISTER, &["Reseed"], &["Explain"]),
         ],
     ),

@@ -17,7 +17,7 @@ use crate::node::Node;
 use crate::proto::v1::change_users_request::Change;
 use crate::proto::v1::users_server::Users;
 use crate::proto::v1::{self, EnableUsers, NewPassword, NewUser, UserRole};
-use crate::time::{self, Clock};
+use crate::time;
 
 /// How long a token is valid if the client does not say.
 const TOKEN_TTL: Duration = Duration::from_secs(24 * 3_600);
@@ -42,7 +42,7 @@ pub fn issue_token(node: &Node, rules: &Rules, user: &str, ttl: Duration) -> Res
     if !rules.users.contains_key(user) {
         return Err(Error::NotFound(format!("there is no user {user:?}")));
     }
-    let expires_at_ms = Clock::start().now().wall_ms + ttl.as_millis() as u64;
+    let expires_at_ms = node.cluster_clock().wall_ms() + ttl.as_millis() as u64;
     let token = rules.issue_token(user, expires_at_ms, node.cluster()).map_err(Error::FailedPrecondition)?;
     Ok(v1::Token { token, expires_at_ms })
 }

@@ -170,7 +170,7 @@ impl LockQueue {
         let selection = Selection::new(span, false, true).map_err(to_status)?;
         let from = Some(Revision(revision.unsigned_abs() + 1));
         let spec = WatchSpec { selection, from, progress: false, previous: false };
-        let mut watch = self.0.node().watch(&self.0.machine, spec).await.map_err(to_status)?;
+        let mut watch = self.0.node().watch_as_etcd(&self.0.machine, spec).await.map_err(to_status)?;
         loop {
             if let Watched::Events(_) = watch.next().await.map_err(to_status)? {
                 return Ok(());

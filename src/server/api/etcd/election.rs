@@ -150,7 +150,7 @@ impl Observer {
                 let spec = WatchSpec::of(KeySpan::prefix(self.prefix.clone()).map_err(to_status)?);
                 let spec = WatchSpec { from: Some(seen.next()), ..spec };
                 let etcd = &self.store.0;
-                etcd.node().watch(&etcd.machine, spec).await.map_err(to_status)?
+                etcd.node().watch_as_etcd(&etcd.machine, spec).await.map_err(to_status)?
             }
         };
         loop {

@@ -42,7 +42,7 @@ impl EtcdContext {
     /// Whether this node knows who leads the machine, or the cluster if it has no replica of the machine.
     fn has_leader(&self) -> bool {
         match self.replica() {
-            Some(replica) => replica.leader.is_some(),
+            Some(replica) => replica.leader.is_some() && !self.node().is_cut_off(&self.machine),
             None => self.node().members().iter().any(|member| member.leader),
         }
     }

@@ -488,7 +488,7 @@ fn span(mut key: Bytes, end: Bytes) -> Result<KeySpan, String> {
 async fn begin(etcd: Arc<EtcdContext>, spec: WatchSpec, start: i64) -> Result<Watch, Error> {
     let node = etcd.node();
     let Some(start) = u64::try_from(start).ok().filter(|start| *start > 0).map(Revision) else {
-        return node.watch(&etcd.machine, spec).await;
+        return node.watch_as_etcd(&etcd.machine, spec).await;
     };
     let state = etcd.state().await.map_err(|why| Error::Unavailable(why.message().to_owned()))?;
     let revision = Revision(state.header.unwrap_or_default().revision.unsigned_abs());
@@ -497,13 +497,13 @@ async fn begin(etcd: Arc<EtcdContext>, spec: WatchSpec, start: i64) -> Result<Wa
         return Err(Error::Compacted { asked: start, first: compacted });
     }
     if start > revision.next() {
-        let watch = node.watch(&etcd.machine, spec.clone()).await?;
+        let watch = node.watch_as_etcd(&etcd.machine, spec.clone()).await?;
         // Events before `start` are left out when they are passed on.
         if watch.first() <= start {
             return Ok(watch);
         }
     }
-    node.watch(&etcd.machine, WatchSpec { from: Some(start), ..spec }).await
+    node.watch_as_etcd(&etcd.machine, WatchSpec { from: Some(start), ..spec }).await
 }
 
 /// Splits an answer into parts that are not too large for a message, unless a single event is.

@@ -164,6 +164,24 @@ impl Machines for MachinesService {
         Ok(Response::new(v1::ReplicasResponse { replicas }))
     }
 
+    async fn scrub(&self, request: Request<v1::ScrubMachineRequest>) -> GrpcResult<v1::ScrubMachineResponse> {
+        let caller = Caller::of(request.extensions());
+        let v1::ScrubMachineRequest { name } = request.into_inner();
+        caller.check_upkeep(&self.0.node, &name)?;
+        Ok(Response::new(self.0.node.scrub_machine(&name).await.map_err(refused)?))
+    }
+
+    async fn rewind(
+        &self,
+        request: Request<v1::RewindMachineRequest>,
+    ) -> GrpcResult<v1::RewindMachineResponse> {
+        let caller = Caller::of(request.extensions());
+        let v1::RewindMachineRequest { name, dry_run } = request.into_inner();
+        caller.check(&self.0.node, Right::Manage, &name)?;
+        audit::note_details(format_args!("dry run: {dry_run}"));
+        Ok(Response::new(caller.through(&self.0.node).rewind_machine(&name, dry_run).await.map_err(refused)?))
+    }
+
     async fn reseed(
         &self,
         request: Request<v1::ReseedMachineRequest>,

@@ -14,6 +14,7 @@ use super::{Backups, batch_of};
 use crate::backup::rows::{self, END_OF_ROWS};
 use crate::backup::{ExportStep, PIECE_BYTES, SMALL_STATE_BYTES_MAX};
 use crate::catalog::IssuerChange;
+use crate::catalog::created_machines;
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index};
 use crate::machine::batch::AppliedState;
@@ -40,9 +41,15 @@ impl Backups {
         match step {
             ExportStep::Describe(_) => {
                 // First, so that the catalog has all changes up to this time, even if the node then stalls.
-                let wall_ms = self.context.clock.now().wall_ms;
+                let wall_ms = self.context.cluster_clock.wall_ms();
                 self.router.confirm_catalog().await?;
-                Ok(StepResponse { manifest: Some(self.manifest(wall_ms)), ..StepResponse::default() })
+                let created = created_machines(&*self.catalog.replica.read_state().view)?;
+                let applied = 1 + created.saturating_sub(self.catalog.load().machines.len() as u64);
+                Ok(StepResponse {
+                    manifest: Some(self.manifest(wall_ms)),
+                    applied,
+                    ..StepResponse::default()
+                })
             }
             ExportStep::Machine(request) => self.export_machine(request).await,
             ExportStep::Module(digest) => self.export_module(&digest).await,

@@ -38,7 +38,7 @@ use crate::node::replica::machine::{NotOpen, memory_bytes_max};
 use crate::node::replica::registry::Registry;
 use crate::node::requester::Requester;
 use crate::storage::snapshot::{self, Header, Kind};
-use crate::time::{self, Clock};
+use crate::time;
 use crate::wasm::validate;
 
 /// The term of a restored state. No entry has a lower one.
@@ -225,7 +225,7 @@ impl Backups {
 
     /// The batch that marks the fork of a restored machine, under the rules that all nodes support.
     fn fork(&self) -> Batch {
-        let (catalog, now_ms) = (self.catalog.load(), Clock::start().now().wall_ms);
+        let (catalog, now_ms) = (self.catalog.load(), self.context.cluster_clock.wall_ms());
         match catalog.version() >= ClusterVersion::OWNERS {
             true => Batch::compacting_fork(now_ms, kv_modules(&catalog)),
             false => Batch::fork(now_ms),
@@ -245,7 +245,7 @@ impl Backups {
         if !self.may_use_outbox(header, log)? {
             return Ok(fork);
         }
-        let (time_ms, version) = (Clock::start().now().wall_ms, ClusterVersion::MESSAGES.0);
+        let (time_ms, version) = (self.context.cluster_clock.wall_ms(), ClusterVersion::MESSAGES.0);
         let mut batch = fork.unwrap_or(Batch { time_ms, operations: Vec::new(), begins_term: true, version });
         // The pause creates a missing outbox. Its ids must then skip those that imported rows may contain.
         batch.operations.push(Step::Pause(true).into());

@@ -234,7 +234,9 @@ impl Reconciler {
         if had.is_some() && has.is_none() {
             self.registry.insert(Arc::new(self.open_machine(record)?));
             self.close(machine, MOVED);
-        } else if has != had || matches!(machine.open, Err(NotOpen::Waiting)) {
+        } else if has != had
+            || matches!(machine.open, Err(NotOpen::Waiting | NotOpen::Broken(Error::Damaged(_))))
+        {
             self.registry.insert(Arc::new(self.open_machine(record)?));
         } else if machine.record != *record {
             if has.is_some() && machine.record.replicas != record.replicas {
@@ -257,7 +259,13 @@ impl Reconciler {
             // Opened after the compilation, so that other machines need not wait for it. Other nodes lead the
             // group meanwhile.
             Some(_) if !self.module_cache.is_settled(module) && self.context.net.is_some() => {
-                Err(NotOpen::Waiting)
+                self.waiting.lock().insert(record.group());
+                let damage = self
+                    .module_cache
+                    .damaged()
+                    .remove(&module)
+                    .filter(|_| self.peers.other_nodes().is_empty());
+                Err(damage.map_or(NotOpen::Waiting, |problem| NotOpen::Broken(Error::Damaged(problem))))
             }
             Some(replica) => {
                 self.open_parts(record, replica, module, world).map(Arc::new).map_err(NotOpen::Broken)

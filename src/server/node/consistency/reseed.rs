@@ -98,7 +98,14 @@ impl ConsistencyChecker {
                 machine.record.name
             )));
         }
-        let status = self.router.group_status(group).await.ok_or_else(missing)?;
+        self.reseed_from(leader, &replica).await
+    }
+
+    /// Replaces the state of a replica, also of the catalog, with that on a node. Fails unless that node
+    /// leads.
+    pub async fn reseed_from(&self, leader: NodeId, replica: &Arc<Replica>) -> Result<Index, Error> {
+        let group = replica.group;
+        let status = self.router.group_status(group).await.ok_or_else(|| still_halted("it is closed"))?;
         let mut installs = replica.installs();
         installs.mark_unchanged();
         self.stop_applying(replica.clone()).await?;
@@ -154,8 +161,7 @@ impl ConsistencyChecker {
     /// index that the other replica has certainly not applied.
     pub async fn seed(&self, node: NodeId, group: GroupId, to: ReplicaId) -> Result<(), Error> {
         let missing = || Error::NotLeader { leader: None };
-        let machine = self.registry.by_group(group).ok_or_else(missing)?;
-        let term = machine.serving()?.replica.leading_term().ok_or_else(missing)?;
+        let term = self.registry.serving(group)?.leading_term().ok_or_else(missing)?;
         let least = self.beacon_here(group).await?;
         let (waiter, reply) = oneshot::channel();
         let wanted = SnapshotWanted { group, to, node, term, least };

@@ -52,9 +52,7 @@ impl ConsistencyChecker {
     /// Writes this replica's hash to the log of a group that it leads, and waits until it has applied the
     /// entry.
     pub async fn beacon_here(&self, group: GroupId) -> Result<Index, Error> {
-        let closed = || Error::NotLeader { leader: None };
-        let machine = self.registry.by_group(group).ok_or_else(closed)?;
-        let applied_state = machine.serving()?.replica.read_state().applied;
+        let applied_state = self.registry.serving(group)?.read_state().applied;
         Ok(self.router.propose_here(group, &consistency_check::beacon(&applied_state)).await?.applied.index)
     }
 

@@ -17,7 +17,6 @@ use crate::node::cluster::stale_directory::KnownCounters;
 use crate::node::cluster::version::check_supported;
 use crate::node::disk::DiskLevel;
 use crate::node::parts::NodeParts;
-use crate::node::replica::machine::Machine;
 use crate::node::replica::raft_loop::RaftRequest;
 use crate::node::requester::Requester;
 use crate::node::rpc::{
@@ -93,7 +92,13 @@ impl PeerHandler for NodePeerHandler {
             self.ages.forget(node);
             return Err(AdmissionError::ForGood(removed(node)));
         }
-        self.ages.admit(node, age, &catalog)
+        let admitted = self.ages.admit(node, age, &catalog);
+        let refusal = admitted
+            .as_ref()
+            .err()
+            .map(|(AdmissionError::ForNow(why) | AdmissionError::ForGood(why))| why.clone());
+        own.base.context.vitals.set_refusal(node, refusal);
+        admitted
     }
 
     fn check_version(&self, node: NodeId, newest: ClusterVersion) -> Result<(), AdmissionError> {
@@ -103,7 +108,13 @@ impl PeerHandler for NodePeerHandler {
     }
 
     fn announced(&self, node: NodeId, address: &str) {
-        if let Some(net) = self.node().and_then(|own| own.base.context.net.clone()) {
+        if let Some(own) = self.node()
+            && let Some(net) = &own.base.context.net
+        {
+            // Without a catalog, this is the only way to find the nodes that have one.
+            if own.base.catalog.replica.is_damaged() {
+                net.locate(node, Some(address.to_owned()));
+            }
             net.relocate(node, address.to_owned());
         }
     }
@@ -136,9 +147,7 @@ impl NodeParts {
     /// Proposes an operation that another node has forwarded.
     async fn propose_for_other(&self, propose: Propose) -> Result<RpcResult, Error> {
         let (group, operation) = (GroupId(propose.group), propose.operation);
-        let halted =
-            |machine: Arc<Machine>| machine.replica().is_some_and(|replica| replica.halted().is_some());
-        if self.base.registry.by_group(group).is_some_and(halted) {
+        if self.base.registry.replica_of(group).is_some_and(|replica| replica.halted().is_some()) {
             return Err(Error::NotLeader { leader: None });
         }
         match self.router.propose_here(group, &operation).await {
@@ -163,12 +172,16 @@ impl NodeParts {
     /// Handles the request of another node.
     async fn answer(&self, from: NodeId, question: RpcMethod) -> Result<RpcResult, Error> {
         self.base.lifecycle.check_alive()?;
-        // Not counted as in flight: a node that stops does not wait for a compilation.
+        // Not counted as in flight: a node that stops does not wait for a compilation or a scrub.
         let _inside = match question {
-            RpcMethod::CompileModule(_) => None,
+            RpcMethod::CompileModule(_) | RpcMethod::Scrub(_) => None,
             // Not done here, but another node may do it.
             _ => Some(self.base.lifecycle.request_tracker.enter().map_err(|_| not_here())?),
         };
+        self.pass_to_part(from, question).await
+    }
+
+    async fn pass_to_part(&self, from: NodeId, question: RpcMethod) -> Result<RpcResult, Error> {
         match question {
             RpcMethod::Propose(propose) => self.propose_for_other(propose).await,
             RpcMethod::StoredOutcome(question) => Box::pin(self.router.stored_outcome_here(question)).await,
@@ -224,6 +237,9 @@ impl NodeParts {
             RpcMethod::Load(()) => Ok(RpcResult::Load(self.balancer.load_here().await?.into())),
             RpcMethod::Transfers(transfers) => Ok(Box::pin(self.balancer.transfer_here(transfers)).await),
             RpcMethod::LeaderMoves(()) => Ok(RpcResult::LeaderMoves(self.balancer.leader_moves_here())),
+            RpcMethod::Vitals(()) => Ok(RpcResult::Vitals(self.supervision.vitals_here())),
+            RpcMethod::Scrub(group) => self.healer.scrub_here(GroupId(group)).await.map(RpcResult::Done),
+            RpcMethod::PreviewRewind(group) => self.supervision.preview_rewind_here(GroupId(group)).await,
             RpcMethod::DiskAlarm(level) => Ok(self.take_disk_alarm(from, level)),
             RpcMethod::Transfer(Transfer { group, to }) => {
                 self.router.transfer_here(GroupId(group), ReplicaId(to)).await.map(RpcResult::Done)

@@ -10,6 +10,7 @@ use crate::id::ClusterVersion;
 use crate::machine::batch::SequenceInfo;
 use crate::machine::idempotency::key::IdempotencyKey;
 use crate::messages::{Applied, Consistency, Opened, QueryResponse, WatchSpec};
+use crate::node::watches::Staleness;
 use crate::node::watches::{MachineId, Watch};
 use crate::storage::log::InlineWrite;
 use crate::trace::TraceContext;
@@ -132,7 +133,19 @@ impl Node {
         expected: Option<MachineId>,
         spec: WatchSpec,
     ) -> Result<Watch, Error> {
-        self.parts.watches.watch(&self.requester, machine, expected, spec).await
+        self.parts.watches.watch(&self.requester, machine, expected, spec, Staleness::Ends).await
+    }
+
+    /// Like [`watch`](Node::watch), but waits while this node has no leader, as etcd does.
+    pub(crate) async fn watch_as_etcd(&self, machine: &str, spec: WatchSpec) -> Result<Watch, Error> {
+        self.parts.watches.watch(&self.requester, machine, None, spec, Staleness::Waits).await
+    }
+
+    /// Whether this node's replica of a machine is known to be unable to follow its leader.
+    pub(crate) fn is_cut_off(&self, machine: &str) -> bool {
+        let machine = self.parts.base.registry.get(machine);
+        machine
+            .is_some_and(|machine| machine.replica().is_some_and(|replica| replica.check_current().is_err()))
     }
 
     /// The id of a machine. Fails with `NotFound` if it is not the `expected` one.

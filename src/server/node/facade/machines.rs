@@ -9,6 +9,7 @@ use crate::machine::settings::Settings;
 use crate::messages::divergence::Explanation;
 use crate::messages::{MachineInfo, ReplicaInfo, ReplicaReport, Verified};
 use crate::node::machines::{AppliedUpgrade, UpgradeOptions};
+use crate::proto::v1::{RewindMachineResponse, ScrubMachineResponse};
 
 /// Machines.
 impl Node {
@@ -212,6 +213,22 @@ impl Node {
     /// replica then stays halted.
     pub async fn reseed_machine(&self, name: &str, node: &str) -> Result<Index, Error> {
         self.parts.consistency.reseed_machine(name, node).await
+    }
+
+    /// Has all replicas of a machine check their files.
+    pub(crate) async fn scrub_machine(&self, name: &str) -> Result<ScrubMachineResponse, Error> {
+        Ok(ScrubMachineResponse {
+            problems: self.parts.healer.scrub_machine(name).await?.into_iter().collect(),
+        })
+    }
+
+    /// Sets a machine's time back to the cluster's, or only describes that.
+    pub(crate) async fn rewind_machine(
+        &self,
+        name: &str,
+        is_preview: bool,
+    ) -> Result<RewindMachineResponse, Error> {
+        self.parts.supervision.rewind(&self.requester, name, is_preview).await
     }
 
     /// The Raft term of this node's replica of a machine. Cheaper than [`replica`](Node::replica).

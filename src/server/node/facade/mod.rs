@@ -169,7 +169,9 @@ impl Node {
         node.register_peers(&peer_handler, &foreseen);
         let lifecycle = &node.parts.base.lifecycle;
         let running = lifecycle.spawn_to_end(background_tasks::run(node.parts.clone(), queue));
-        lifecycle.tasks.lock().push(running);
+        node.parts.supervision.expect_voters(&foreseen);
+        let probing = lifecycle.spawn(node.parts.supervision.clone().keep_probing());
+        lifecycle.tasks.lock().extend([running, probing]);
         let taking_up = node.clone();
         *node.parts.startup_task.lock() =
             Some(tokio::spawn(async move { taking_up.start_serving(join).await }));
@@ -333,9 +335,18 @@ impl Node {
     async fn start_serving(&self, join: Option<Join>) -> Result<(), Error> {
         let NodeParts { base, router, machines, membership, .. } = &*self.parts;
         let Base { context, catalog, lifecycle, peers, .. } = base;
+        let caught_up = async {
+            self.parts.healer.heal_catalog().await?;
+            router.catch_up().await
+        };
         tokio::select! {
-            caught_up = router.catch_up() => caught_up?,
+            caught_up = caught_up => caught_up?,
             never = peers.discover(join) => match never {},
+        }
+        peers.locate_nodes(&mut LocatedNodes::default(), &catalog.load());
+        tokio::select! {
+            () = self.parts.supervision.learn_time() => {}
+            fault = lifecycle.failed() => return Err(fault.into()),
         }
         if catalog.replica.read_state().applied.module.is_none() {
             let creation = Operation::create(CATALOG_MODULE, Bytes::new());
@@ -373,6 +384,11 @@ impl Node {
             lifecycle.spawn(parts.leases.clone().end_leases()),
             lifecycle.spawn(parts.membership.clone().raise_version()),
             lifecycle.spawn(parts.disk_upkeep.clone().finish_compactions()),
+            lifecycle.spawn(parts.supervision.clone().watch_disk()),
+            lifecycle.spawn(parts.supervision.clone().follow_time()),
+            lifecycle.spawn(parts.healer.clone().heal()),
+            lifecycle.spawn(parts.healer.clone().keep_scrubbing()),
+            lifecycle.spawn(parts.modules.clone().keep_unloading()),
         ];
         if parts.base.context.net.is_some() {
             tasks.push(lifecycle.spawn(parts.controller.clone().run()));
@@ -381,6 +397,8 @@ impl Node {
             tasks.push(lifecycle.spawn(parts.modules.clone().keep_fetching_missing()));
             tasks.push(lifecycle.spawn_to_end(parts.membership.clone().advance_counter()));
             tasks.push(lifecycle.spawn(parts.disk_upkeep.clone().send_disk_alarms()));
+            tasks.push(lifecycle.spawn(parts.supervision.clone().shed_leaderships()));
+            tasks.push(lifecycle.spawn(parts.supervision.clone().guard_streams()));
         }
         lifecycle.tasks.lock().append(&mut tasks);
     }

@@ -1,5 +1,6 @@
 //! The methods of [`Node`] for its status, health and metrics.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +8,9 @@ use super::Node;
 use crate::error::Error;
 use crate::id::{GroupId, NodeId};
 use crate::messages::{HealthCheck, NodeOverview, NodeReport, NodeStatus, ReplicaLog};
+use crate::node::ClusterClock;
 use crate::node::module_cache::builtin;
+use crate::storage::damage::DamageRecord;
 use crate::tls::TlsServer;
 
 /// Status, health and metrics.
@@ -44,6 +47,28 @@ impl Node {
     #[doc(hidden)]
     pub fn check_majority(&self) -> Result<(), Error> {
         self.parts.health.check_majority()
+    }
+
+    /// Fails if the disk has stalled, or is much slower than those of the other nodes.
+    pub(crate) fn check_disk(&self) -> Result<(), Error> {
+        self.parts.health.check_disk()
+    }
+
+    /// Whether a write to the log has taken `time`, while most other nodes have no such trouble.
+    pub(crate) fn has_stalled_alone(&self, time: Duration) -> bool {
+        let context = &self.parts.base.context;
+        context.vitals.is_slow() && Duration::from_millis(context.log.disk_speed().pending_ms) >= time
+    }
+
+    /// The time of day that a majority of the nodes confirms.
+    pub(crate) fn cluster_clock(&self) -> &Arc<ClusterClock> {
+        &self.parts.base.context.cluster_clock
+    }
+
+    /// Whether the next start on this data directory salvages a damaged state.
+    #[doc(hidden)]
+    pub fn needs_salvage(data_dir: &Path) -> bool {
+        matches!(DamageRecord::of(&data_dir.join("state")).read(), Ok(Some(_)))
     }
 
     /// The nodes whose disk is full, as far as they can reach this one.

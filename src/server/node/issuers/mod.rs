@@ -24,8 +24,8 @@ use crate::access::{self, AnonymousAccess, DEVELOPMENT_ISSUER, Issuer};
 use crate::catalog::IssuerChange;
 use crate::error::Error;
 use crate::id::ClusterVersion;
+use crate::node::cluster_clock::ClusterClock;
 use crate::oidc::{self, EndUser, TokenCache, UnverifiedToken};
-use crate::time::Clock;
 
 /// Changes issuers, and verifies their tokens. Each change returns the nodes that have not applied it yet.
 pub(in crate::node) struct Issuers {
@@ -34,7 +34,7 @@ pub(in crate::node) struct Issuers {
     router: Arc<Router>,
     health: Arc<Health>,
     reports: Arc<Reports>,
-    clock: Clock,
+    clock: Arc<ClusterClock>,
     verified: Mutex<TokenCache>,
     /// By the name of the issuer.
     fetches: Mutex<HashMap<String, Fetches>>,
@@ -48,7 +48,7 @@ impl Issuers {
             router: router.clone(),
             health: health.clone(),
             reports: reports.clone(),
-            clock: base.context.clock,
+            clock: base.context.cluster_clock.clone(),
             verified: Mutex::default(),
             fetches: Mutex::default(),
         }
@@ -103,7 +103,7 @@ impl Issuers {
             return Ok(user);
         }
         let token = UnverifiedToken::parse(token)?;
-        let user = Arc::new(token.verify(self.issuer_of(&token)?, self.clock.now().wall_ms)?);
+        let user = Arc::new(token.verify(self.issuer_of(&token)?, self.clock.wall_ms())?);
         self.verified.lock().insert(hash, user.clone());
         Ok(user)
     }
@@ -112,7 +112,7 @@ impl Issuers {
     pub fn check(&self, user: &EndUser) -> Result<Arc<Issuer>, String> {
         let name = &user.issuer.name;
         let present = self.catalog.issuer(name).ok_or_else(|| format!("the issuer {name:?} was removed"))?;
-        user.check(&present, self.clock.now().wall_ms)?;
+        user.check(&present, self.clock.wall_ms())?;
         Ok(present)
     }
 

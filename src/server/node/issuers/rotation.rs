@@ -54,7 +54,7 @@ pub(super) async fn fetch(issuer: &Issuer) -> Result<Vec<PublicKey>, Error> {
 
 impl Issuers {
     fn elapsed_ms(&self) -> u64 {
-        self.clock.elapsed_ns() / 1_000_000
+        self.clock.now().monotonic_ms
     }
 
     /// Fetches the keys of all issuers at the node's start, and then whenever that is due.
@@ -104,7 +104,7 @@ impl Issuers {
         }
         let token = UnverifiedToken::parse(text).ok()?;
         let issuer = self.issuer_of(&token).ok()?;
-        if issuer.has_fixed_keys || !token.lacks_key(&issuer, self.clock.now().wall_ms) {
+        if issuer.has_fixed_keys || !token.lacks_key(&issuer, self.clock.wall_ms()) {
             return None;
         }
         let key = blake3::hash(if token.key_id().is_empty() { text } else { token.key_id() }.as_bytes());

@@ -16,7 +16,7 @@ use crate::node::rpc::{LiveCall, LivePoll, LiveRound};
 use crate::node::watches::MachineId;
 
 /// How long an open stream waits for a replica that serves it, and the pause between its attempts.
-const RETRY_MS_MAX: u64 = 5_000;
+const RETRY_MS_MAX: u64 = 4_000;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The least time between two relayed rounds, each of which sends all calls.
 const RELAY_PAUSE: Duration = Duration::from_millis(10);
@@ -163,7 +163,11 @@ impl LiveFeed {
         let deadline_ms = if self.progress_at_ms == 0 { 0 } else { self.server.now_ms() + RETRY_MS_MAX };
         loop {
             match self.attempt().await {
-                Err(why) if is_transient(&why) && self.server.now_ms() < deadline_ms => self.detach(),
+                Err(why)
+                    if is_transient(&why) && self.server.now_ms() < deadline_ms && !self.is_cut_off() =>
+                {
+                    self.detach()
+                }
                 Err(why) if is_transient(&why) => {
                     let name = &self.poll.machine;
                     return Err(Error::Unavailable(format!(
@@ -175,6 +179,12 @@ impl LiveFeed {
             self.poll.waits = false;
             tokio::time::sleep(RETRY_PAUSE).await;
         }
+    }
+
+    /// Whether the stream has already waited long enough for its replica's leader.
+    fn is_cut_off(&self) -> bool {
+        let machine = self.server.router.find_local(&self.poll.machine);
+        machine.is_ok_and(|machine| machine.replica().is_some_and(|replica| replica.check_current().is_err()))
     }
 
     async fn attempt(&mut self) -> Result<LiveRound, Error> {
@@ -196,10 +206,7 @@ impl LiveFeed {
         if found.is_read_elsewhere() {
             return Ok((FeedSource::Elsewhere, self.server.begin_relay(&self.poll).await?));
         }
-        match found.read_here(LocalSubscription::begin(&self.server, &found, &self.poll)).await {
-            // The replica is halted, and another one may serve.
-            Err(Error::FailedPrecondition(why)) => Err(Error::Unavailable(why)),
-            begun => begun.map(|(subscription, permit)| (FeedSource::Here(subscription), permit)),
-        }
+        let (subscription, permit) = LocalSubscription::begin(&self.server, &found, &self.poll).await?;
+        Ok((FeedSource::Here(subscription), permit))
     }
 }

@@ -2,7 +2,7 @@
 //! user. A run lives as long as a stream holds it.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -42,6 +42,8 @@ pub struct LiveRun {
     pub at_ms: u64,
     /// Its memory, with the read set.
     pub bytes: usize,
+    /// When the last execution with this answer began; the maximum if the answer cannot depend on the time.
+    confirmed_ns: AtomicU64,
     crash_reports: AtomicU32,
     _memory: Permit,
 }
@@ -52,6 +54,8 @@ pub struct SubscribedCall {
     pub digest: blake3::Hash,
     pub user: Arc<str>,
     pub refresh_ms: Option<u64>,
+    /// A first answer must not be older than a plain query before it, also if only the time has changed.
+    pub not_before_ns: u64,
     pub run: Option<Arc<LiveRun>>,
 }
 
@@ -69,8 +73,14 @@ impl SubscribedCall {
         self.refresh_ms.filter(|_| run.answer.outcome.is_ok()).map(|refresh_ms| run.at_ms + refresh_ms)
     }
 
+    fn is_recent(&self, run: &LiveRun) -> bool {
+        run.confirmed_ns.load(Ordering::Relaxed) >= self.not_before_ns
+    }
+
     fn accepts(&self, run: &LiveRun, index: Index, now_ms: u64) -> bool {
-        run.reads.holds_at(index) && self.refresh_at_ms(run).is_none_or(|due_ms| now_ms < due_ms)
+        self.is_recent(run)
+            && run.reads.holds_at(index)
+            && self.refresh_at_ms(run).is_none_or(|due_ms| now_ms < due_ms)
     }
 }
 
@@ -207,22 +217,36 @@ impl SharedRuns {
                 index.join(call.key(is_personal), pinned)
             };
             let run = pending.run.get_or_try_init(|| self.execute(call, pinned)).await?;
-            if !run.is_personal || run.user == call.user {
+            let is_foreign = run.is_personal && run.user != call.user;
+            if !is_foreign && call.is_recent(run) {
                 return Ok(run.clone());
             }
-            is_personal = true;
+            is_personal |= is_foreign;
         }
     }
 
     async fn execute(&self, call: &SubscribedCall, pinned: &PinnedState) -> Result<Arc<LiveRun>, Error> {
         let (server, user, request) = (&self.server, call.user.clone(), call.request.clone());
-        let state = pinned.state.clone();
+        let (state, begun_ns) = (pinned.state.clone(), server.context.clock.elapsed_ns());
         *self.latest.lock() = state.applied;
         let query =
             RecordedQuery { state, user: user.clone(), request: request.clone(), check_ahead_ms: None };
         let RecordedOutcome { outcome, is_personal, reads } = server.execute(&self.machine, query).await?;
-        server.context.metrics.live.runs.inc();
         let answer = limited(LiveAnswer::new(0, outcome));
+        // An equal run stays in use, so that its subscribers still share its memory and its time checks.
+        let equal = self.newest(call.key(is_personal)).filter(|run| {
+            run.reads.holds_at(pinned.index())
+                && run.answer.hash == answer.hash
+                && *run.reads.reads() == reads
+        });
+        if let Some(run) = equal {
+            run.confirmed_ns.fetch_max(begun_ns, Ordering::Relaxed);
+            if call.accepts(&run, pinned.index(), server.now_ms()) {
+                server.context.metrics.live.time_checks.inc();
+                return Ok(run);
+            }
+        }
+        server.context.metrics.live.runs.inc();
         let bytes = size_of::<LiveRun>() + request.len() + answer.size_bytes() + reads.size_bytes();
         let _memory = server
             .memory
@@ -237,6 +261,7 @@ impl SharedRuns {
             reads,
             at_ms,
             bytes,
+            confirmed_ns: AtomicU64::new(begun_ns),
             crash_reports,
             _memory,
         });
@@ -244,12 +269,18 @@ impl SharedRuns {
         let is_kv = pinned.state.applied.module.is_some_and(|it| builtin::is_kv(&server.catalog.load(), it));
         if !is_kv || run.answer.outcome.is_err() {
             self.checks.add(&run);
+        } else {
+            run.confirmed_ns.store(u64::MAX, Ordering::Relaxed);
         }
         let mut index = self.index.lock();
         let finished = &mut index.entry(call.key(is_personal)).finished;
         finished.truncate(FINDABLE_MAX - 1);
         finished.insert(0, Arc::downgrade(&run));
         Ok(run)
+    }
+
+    fn newest(&self, key: RunKey) -> Option<Arc<LiveRun>> {
+        self.index.lock().keys.get(&key)?.finished.iter().find_map(Weak::upgrade)
     }
 
     /// Reports the answer that `user` receives, if it is a crash.

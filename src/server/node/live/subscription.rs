@@ -40,8 +40,21 @@ impl LocalSubscription {
         machine: &Arc<Machine>,
         poll: &LivePoll,
     ) -> Result<(LocalSubscription, Permit), Error> {
+        match machine.read_here(LocalSubscription::subscribe(server, machine, poll)).await {
+            // The replica is halted, and another one may serve.
+            Err(Error::FailedPrecondition(why)) => Err(Error::Unavailable(why)),
+            begun => begun,
+        }
+    }
+
+    async fn subscribe(
+        server: &Arc<LiveServer>,
+        machine: &Arc<Machine>,
+        poll: &LivePoll,
+    ) -> Result<(LocalSubscription, Permit), Error> {
         let open = machine.serving()?;
-        let (replica, permit) = (&open.replica, open.count_watch(&machine.record.name)?);
+        open.replica.check_current()?;
+        let (replica, permit) = (&open.replica, open.count_watch(&machine.record.name, &server.context)?);
         let is_behind = |after| replica.read_state().applied.index.0 < after;
         if !poll.has_begun || poll.after.is_some_and(is_behind) {
             server.router.wait_consistent(replica, Consistency::Linearizable).await?;
@@ -50,6 +63,7 @@ impl LocalSubscription {
         if !poll.after.is_some_and(is_behind) {
             server.router.wait_applied(replica, Index(poll.min_index)).await?;
         }
+        let now_ns = server.context.clock.elapsed_ns();
         let user: Arc<str> = poll.user.as_str().into();
         let subscribe = |call: &LiveCall| SubscribedCall {
             // A run must not keep the whole message that its request came in.
@@ -57,6 +71,7 @@ impl LocalSubscription {
             digest: blake3::hash(&call.request),
             user: user.clone(),
             refresh_ms: call.refresh_ms,
+            not_before_ns: if poll.has_begun && !call.hash.is_empty() { 0 } else { now_ns },
             run: None,
         };
         let calls = poll.calls.iter().map(subscribe).collect();
@@ -84,6 +99,7 @@ impl LocalSubscription {
         if let Some(why) = self.runs.replica.halted() {
             return Err(Error::Unavailable(format!("the machine is not served on this node: {why}")));
         }
+        self.runs.replica.check_current()?;
         let applied = result?;
         let module =
             applied.module.ok_or_else(|| Error::Unavailable("the machine is being created".into()))?;

@@ -21,6 +21,9 @@ use crate::node::replica::open::StartupState;
 
 /// Computes the catalog as if the whole log were committed.
 pub fn foreseen(found: &StartupState, view: &dyn View) -> Result<Catalog, Fault> {
+    if found.halted.contains_key(&GroupId::CATALOG) {
+        return Catalog::load(view);
+    }
     let applied_state = found.heads.get(&GroupId::CATALOG).copied().unwrap_or_default();
     let entries = found.logs.get(&GroupId::CATALOG).map_or(&[][..], |log| &log.entries);
     load_with_uncommitted(&applied_state, view, entries)

@@ -57,6 +57,7 @@ impl Components for MachineComponents {
                 Ok(if is_native { Box::new(NativeGuest::new(guest)) } else { guest })
             }
             Err(Error::Fault(fault)) => Err(Unready::Fault(fault)),
+            Err(Error::Damaged(_)) if !self.module_cache.has(module) => Err(Unready::Absent(module)),
             Err(why) => Err(Unready::Unfit(why.to_string())),
         }
     }
@@ -78,6 +79,16 @@ impl Pools {
     /// The pool of a component, if it is the one that was last used.
     pub fn present(&self, module: Digest) -> Option<Arc<(Digest, QueryPool)>> {
         self.present.load_full().filter(|present| present.0 == module)
+    }
+
+    /// Drops the instances that are too old at the machine's time, and the pool of any module but the
+    /// `running` one.
+    pub fn expire(&self, running: Option<Digest>, time_ms: impl FnOnce() -> u64) {
+        match self.present.load().as_deref() {
+            Some((module, pool)) if Some(*module) == running => pool.expire(time_ms()),
+            Some(_) => self.present.store(None),
+            None => {}
+        }
     }
 
     /// The pool of a component, which is loaded if necessary. Blocks.

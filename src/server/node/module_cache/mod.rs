@@ -36,12 +36,14 @@ pub struct ModuleCache {
     engine: Engine,
     compiler: Compiler,
     bytes_max: u64,
-    /// Modules in memory. One entry for each module that a machine runs, so it needs no bound of its own.
+    /// Modules in memory. Those that no machine runs are unloaded after a while.
     loaded: Mutex<HashMap<Digest, Arc<LoadedComponent>>>,
     /// One compilation at a time: each may use as much memory as the limit allows.
     compiling: Mutex<()>,
     /// Modules that failed to compile since the start, and why. Pushing a module again clears its error.
     failed: Mutex<HashMap<Digest, Error>>,
+    /// Modules whose files are damaged, with the problem. They count as missing until they are stored again.
+    damaged: Mutex<HashMap<Digest, String>>,
     /// The interfaces that were asked for: at most one entry for each module of the catalog.
     pub(in crate::node) interfaces: RwLock<HashMap<Digest, Arc<InterfaceCell>>>,
     /// Likewise.
@@ -55,7 +57,7 @@ pub struct ModuleCache {
 
 thread_safe!(
     ModuleCache: files, engine, compiler, bytes_max, loaded, compiling, failed, interfaces, traits,
-    descriptions, function_names, uses
+    descriptions, function_names, uses, damaged
 );
 
 /// A request in flight that needs a module, for as long as it is held.
@@ -90,6 +92,7 @@ impl ModuleCache {
             loaded: Mutex::default(),
             compiling: Mutex::default(),
             failed: Mutex::default(),
+            damaged: Mutex::default(),
             interfaces: RwLock::default(),
             traits: Mutex::default(),
             descriptions: RwLock::default(),
@@ -119,9 +122,11 @@ impl ModuleCache {
             || matches!(self.files.artefact(digest, self.fingerprint()), Ok(Artefact::Ready(_)))
     }
 
-    /// Whether the module is compiled, or cannot be compiled.
+    /// Whether the module is compiled and intact, or cannot be compiled.
     pub fn is_settled(&self, digest: Digest) -> bool {
-        self.failed.lock().contains_key(&digest) || self.is_compiled(digest)
+        self.failed.lock().contains_key(&digest)
+            || self.is_loaded(digest)
+            || self.is_compiled(digest) && self.bytes(digest).is_ok()
     }
 
     /// Forgets that a module could not be compiled, because it was pushed again.
@@ -129,14 +134,39 @@ impl ModuleCache {
         self.failed.lock().remove(&digest);
     }
 
-    /// Whether the module's bytes are here.
+    /// Whether the module's bytes are here, and are not known to be damaged.
     pub fn has(&self, digest: Digest) -> bool {
-        self.files.contains(digest)
+        self.files.contains(digest) && !self.damaged.lock().contains_key(&digest)
+    }
+
+    /// The modules that are known to be damaged, each with the problem.
+    pub fn damaged(&self) -> HashMap<Digest, String> {
+        self.damaged.lock().clone()
+    }
+
+    /// The modules in memory.
+    pub fn loaded(&self) -> BTreeSet<Digest> {
+        self.loaded.lock().keys().copied().collect()
+    }
+
+    /// Removes a module from memory, once its instances have ended.
+    pub fn unload(&self, digest: Digest) {
+        let _unmapped_after_the_lock = self.loaded.lock().remove(&digest);
     }
 
     /// The module's bytes, as they were stored.
     pub fn bytes(&self, digest: Digest) -> Result<Bytes, Error> {
-        self.files.load(digest).map(Bytes::from)
+        let loaded = self.files.load(digest);
+        match &loaded {
+            Err(Error::Damaged(problem)) => {
+                if self.damaged.lock().insert(digest, problem.clone()).is_none() {
+                    tracing::error!(%digest, problem, "a module is damaged");
+                }
+            }
+            Err(Error::Fault(_)) => {}
+            _ => drop(self.damaged.lock().remove(&digest)),
+        }
+        loaded.map(Bytes::from)
     }
 
     /// The description of a module's tables, if it has one. Blocks the first time.
@@ -176,7 +206,9 @@ impl ModuleCache {
     pub fn put(&self, digest: Digest, bytes: &[u8]) -> Result<(), Error> {
         let mut upload = self.files.upload()?;
         upload.write(bytes)?;
-        upload.finish(Some(digest)).map(drop)
+        upload.finish(Some(digest))?;
+        self.damaged.lock().remove(&digest);
+        Ok(())
     }
 
     /// Stores code that this program has compiled from a module.
@@ -216,6 +248,7 @@ impl ModuleCache {
         self.files.remove(digest)?;
         self.loaded.lock().remove(&digest);
         self.failed.lock().remove(&digest);
+        self.damaged.lock().remove(&digest);
         self.interfaces.write().remove(&digest);
         self.traits.lock().remove(&digest);
         self.descriptions.write().remove(&digest);
@@ -272,7 +305,7 @@ impl ModuleCache {
         }
         let artefact = self.compile(digest, Urgency::Normal)?;
         let module = LoadedComponent::load(&self.engine, &artefact, world).map_err(unfit)?;
-        Ok(self.keep(digest, module, &self.files.load(digest)?))
+        Ok(self.keep(digest, module, &self.bytes(digest)?))
     }
 
     /// Loads a module that is in memory or compiled; `None` if it must be compiled.
@@ -289,7 +322,7 @@ impl ModuleCache {
             }
         };
         // The digest of the module's bytes is verified at every load, also if it is compiled.
-        let bytes = self.files.load(digest)?;
+        let bytes = self.bytes(digest)?;
         match LoadedComponent::load(&self.engine, &artefact, world) {
             Ok(module) => Ok(Some(self.keep(digest, module, &bytes))),
             Err(LoadError::Stale(why)) => {
@@ -323,8 +356,8 @@ impl ModuleCache {
             return Err(why.clone());
         }
         self.try_compile(digest, urgency).inspect_err(|why| {
-            // A module that is not stored here yet has not failed.
-            if !matches!(why, Error::NotFound(_)) {
+            // A module that is not stored here yet, or is to be fetched again, has not failed.
+            if !matches!(why, Error::NotFound(_) | Error::Damaged(_)) {
                 self.failed.lock().insert(digest, why.clone());
             }
         })
@@ -333,11 +366,11 @@ impl ModuleCache {
     fn try_compile(&self, digest: Digest, urgency: Urgency) -> Result<std::path::PathBuf, Error> {
         let compiled = self
             .compiler
-            .compile_with(&self.files.load(digest)?, urgency)
+            .compile_with(&self.bytes(digest)?, urgency)
             .map_err(|why| Error::Invalid(format!("the module {digest} cannot be compiled: {why}")))?;
         let artefact = self.files.store_artefact(digest, self.fingerprint(), &compiled)?;
         let _no_removal_meanwhile = self.uses.lock();
-        if !self.has(digest) {
+        if !self.files.contains(digest) {
             self.files.remove(digest)?;
             return Err(Error::NotFound(format!("the module {digest} was deleted while it was compiled")));
         }

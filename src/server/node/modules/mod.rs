@@ -1,6 +1,7 @@
 //! Uploads modules to the cluster, finds them, and deletes them.
 //!
 //! # Layout
+//! - `unloading`: frees the memory of modules that no machine runs
 //! - `compilation`: compiles modules ahead of their use, and waits for other nodes to do so
 //! - `deletion`: deletes modules; `needs`: finds those that this node's replicas need
 //! - `interfaces`: the interfaces and table descriptions of typed machines
@@ -11,6 +12,7 @@ mod deletion;
 mod interfaces;
 mod needs;
 mod replication;
+mod unloading;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -183,6 +183,8 @@ impl Modules {
             let others: Vec<NodeId> = catalog.nodes.keys().copied().filter(|id| *id != self.id).collect();
             match self.fetch_module(digest, &others).await {
                 Ok(()) => return,
+                // Only a push can bring it.
+                Err(_) if others.is_empty() => {}
                 Err(why) => tracing::warn!(%digest, %why, "cannot fetch a module; retrying"),
             }
             tokio::time::sleep(RETRY_INTERVAL).await;

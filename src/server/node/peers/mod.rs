@@ -100,7 +100,7 @@ impl Peers {
         if let Some(net) = &self.context.net {
             let silent = net.counters().peers.into_iter().filter(|peer| !peer.connected || peer.silent);
             let silent: Vec<NodeId> = silent.map(|peer| peer.node).collect();
-            nodes.sort_by_key(|node| silent.contains(node));
+            nodes.sort_by_key(|node| (silent.contains(node), self.context.vitals.is_peer_slow(*node)));
         }
         nodes
     }

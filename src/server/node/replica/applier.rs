@@ -27,6 +27,7 @@ use crate::id::{Digest, GroupId, Index, Term};
 use crate::machine::apply::{Applied, BatchError, Note};
 use crate::machine::batch::{Act, AppliedState, Batch, ExhaustionDecision, Operation};
 use crate::machine::call::LogLevel;
+use crate::machine::clock_step::ClockStep;
 use crate::machine::event;
 use crate::machine::failed_inputs;
 use crate::machine::input_records::InputRecords;
@@ -368,11 +369,16 @@ impl Applier {
         &self.effect_history
     }
 
-    /// Frees the memory that only helps to explain a divergence, or to begin the next batch sooner.
-    pub fn shrink(&mut self) {
+    /// Drops the component of a stored machine with its instances. The next batch loads it again.
+    pub fn unload(&mut self) {
         if let Executor::Stored(stored) = &mut self.executor {
             stored.unload();
         }
+    }
+
+    /// Frees the memory that only helps to explain a divergence, or to begin the next batch sooner.
+    pub fn shrink(&mut self) {
+        self.unload();
         self.speculation = None;
         self.effect_history.shrink();
         self.stalled.shrink_to_fit();
@@ -423,12 +429,7 @@ impl Applier {
         let inputs = self.inputs.take(entry.index);
         replica.calls.record_batch((&entry.data, &batch), (&applied, &inputs), has_led, context);
         replica.hub().announce(self.applied_state.revision);
-        if forked {
-            replica.note_fork();
-        }
-        let is_in_rows = !forked && matches!(self.executor, Executor::Stored(_));
-        let written = if is_in_rows { Written::Rows(&rows) } else { Written::Everything };
-        self.publish(replica, entry, written, context);
+        self.publish_batch(replica, (entry, &batch), &rows, forked, context);
         if replica.is_leader() && versions::wants_step(&applied.writes) {
             context.background_tasks.submit(BackgroundTask::VersionStep(self.group));
         }
@@ -443,6 +444,34 @@ impl Applier {
         context.note_written(entry.data.len() as u64);
         context.metrics.batch_applied(batch.operations.len(), context.clock.elapsed_ns() - begun_ns);
         Ok(Some((applied, rows)))
+    }
+
+    /// Publishes the state after a batch that has written `rows`.
+    fn publish_batch(
+        &self,
+        replica: &Replica,
+        (entry, batch): (&Entry, &Batch),
+        rows: &Arc<PackedRows>,
+        forked: bool,
+        context: &NodeContext,
+    ) {
+        if forked {
+            replica.note_fork();
+        }
+        if ClockStep::is_in(batch) {
+            replica.note_step(&self.applied_state, entry.term, &context.clock);
+            self.publish(replica, entry, Written::Everything, context);
+            // Afterwards, so that no task keeps a time that it has read from the former state.
+            replica.note_fork();
+            return replica.outbox.wake();
+        }
+        let is_in_rows = !forked && matches!(self.executor, Executor::Stored(_));
+        self.publish(
+            replica,
+            entry,
+            if is_in_rows { Written::Rows(rows) } else { Written::Everything },
+            context,
+        );
     }
 
     /// Adds a batch that was written, but is not published yet, to the replica's recent past.

@@ -12,6 +12,7 @@ use crate::error::Fault;
 use crate::id::{GroupId, Index};
 use crate::limit::Limit;
 use crate::net::Net;
+use crate::node::cluster_clock::ClusterClock;
 use crate::node::disk::{DiskAlarms, DiskLevel};
 use crate::node::metrics::Metrics;
 use crate::node::module_cache::function_names::FunctionNames;
@@ -19,6 +20,7 @@ use crate::node::replica::background_tasks::BackgroundTasks;
 use crate::node::replica::calls::LogBuffers;
 use crate::node::replica::consistency_check::EffectBudget;
 use crate::node::replica::crash_reasons::CrashReasons;
+use crate::node::replica::damage::Damage;
 use crate::node::replica::inline_sync::InlineSync;
 use crate::node::replica::leader_wait::LeaderWaitQueue;
 use crate::node::replica::log_holds::LogHolds;
@@ -26,6 +28,7 @@ use crate::node::replica::raft_loop::{RaftHandle, RaftRequest};
 use crate::node::replica::sweep::Activity;
 use crate::node::replica::workers::fairness::Fairness;
 use crate::node::replica::{Job, Replica};
+use crate::node::vitals::Vitals;
 use crate::raft::{Input, PeerOut};
 use crate::storage::log::{LogQueue, LogReader};
 use crate::storage::snapshot::Snapshots;
@@ -86,6 +89,12 @@ pub struct NodeContext {
     pub disks: DiskAlarms,
     /// The node's clock.
     pub clock: Clock,
+    /// The time of day that a majority of the nodes confirms.
+    pub(in crate::node) cluster_clock: Arc<ClusterClock>,
+    pub(in crate::node) vitals: Vitals,
+    pub(in crate::node) damage: Mutex<Damage>,
+    /// The groups whose replicas may have watches or live queries.
+    pub(in crate::node) streamed: Mutex<HashSet<GroupId>>,
     /// The node's metrics.
     pub metrics: Metrics,
     /// Bytes written to the state since the last checkpoint.
@@ -101,7 +110,7 @@ pub struct NodeContext {
 thread_safe!(NodeContext: name, log, log_reader, log_holds, state, snapshots, raft_loop, net,
     background_tasks, roles, unchecked, activity, fairness, leader_wait, watch_budget, incoming,
     effect_budget, speculations, inline_sync, disks, clock, metrics, unflushed_bytes, ready, failure,
-    interrupted, log_buffers, function_names, crash_reasons);
+    interrupted, log_buffers, function_names, crash_reasons, cluster_clock, vitals, damage, streamed);
 
 impl NodeContext {
     /// Notifies the replication controller, and the requests that wait for a leader, that the roles of these

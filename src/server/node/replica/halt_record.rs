@@ -2,6 +2,8 @@
 
 use prost::Message;
 
+use super::HaltEnd;
+use super::damage::RESTORE;
 use crate::messages::divergence::Explanation;
 use crate::node::replica::consistency_check::HashMismatch;
 
@@ -17,6 +19,9 @@ pub struct HaltRecord {
     /// Where the replica diverged, once that is known.
     #[prost(message, optional, tag = "3")]
     pub explanation: Option<Explanation>,
+    /// Whether the disk has damaged the state. Its rows may be gone.
+    #[prost(bool, tag = "4")]
+    pub is_damaged: bool,
 }
 
 impl HaltRecord {
@@ -28,6 +33,20 @@ impl HaltRecord {
     /// The record of a replica whose hash differs from the leader's.
     pub fn differs(found: &HashMismatch) -> HaltRecord {
         HaltRecord { contradicted: Some(found.at.0), ..HaltRecord::new(&found.why) }
+    }
+
+    /// The record of a replica with a damaged file, which `problem` names.
+    pub fn damaged(problem: &str) -> HaltRecord {
+        let why = format!(
+            "its state is damaged ({problem}). The node takes a fresh copy from another replica. If there is \
+             none, run {RESTORE}"
+        );
+        HaltRecord { is_damaged: true, ..HaltRecord::new(&why) }
+    }
+
+    /// The event that ends the halt.
+    pub fn end(&self) -> HaltEnd {
+        if self.is_damaged { HaltEnd::Healing } else { HaltEnd::Snapshot }
     }
 
     /// Encodes the record.

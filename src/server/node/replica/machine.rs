@@ -46,6 +46,12 @@ pub const COMPILING: &str = "is being fetched or compiled";
 /// The most obstacles in the status of an outbox.
 const OBSTACLES_MAX: usize = 100;
 
+/// How long an idle stored machine keeps the instance for its next batch.
+const PREPARED_IDLE_MS: u64 = 60_000;
+
+/// How long a resident machine keeps its instance for queries without one. It takes a replay to make.
+const READER_IDLE_MS: u64 = 600_000;
+
 /// How queries of a machine run.
 pub enum QueryExecutor {
     /// In parallel, on the published view.
@@ -122,14 +128,18 @@ impl OpenMachine {
     }
 
     /// Counts a watch, or a stream of live queries, against the setting of the machine `name`.
-    pub(in crate::node) fn count_watch(&self, name: &str) -> Result<Permit, Error> {
+    pub(in crate::node) fn count_watch(&self, name: &str, context: &NodeContext) -> Result<Permit, Error> {
         let watches_max = self.replica.read_state().applied.settings.in_force().watches_max;
-        self.watches.take_up_to(1, watches_max).map_err(|watches| {
+        let permit = self.watches.take_up_to(1, watches_max).map_err(|watches| {
             Error::LimitReached(format!(
                 "this node serves {watches} watches of the machine {name:?}, the limit is {watches_max}: end \
                  some, use another node, or raise the machine's setting `watches_max`"
             ))
-        })
+        })?;
+        if context.net.is_some() {
+            context.streamed.lock().insert(self.replica.group);
+        }
+        Ok(permit)
     }
 
     /// The counters of the outbox in `state`, with its present obstacles; `None` if it was never used.
@@ -156,6 +166,20 @@ impl OpenMachine {
             blocked: obstacles.len() as u64,
             obstacles: obstacles.into_iter().take(OBSTACLES_MAX).map(describe).collect(),
         })))
+    }
+
+    /// Frees the instances that calls have not used lately. Never waits for one.
+    pub(in crate::node) fn free_idle_instances(&self, context: &NodeContext) {
+        let (state, now_ms) = (self.replica.read_state(), context.clock.now().monotonic_ms);
+        match &self.queries {
+            QueryExecutor::Stored(queries) => {
+                queries.pools.expire(state.applied.module, || self.replica.time_ms(&state, &context.clock))
+            }
+            QueryExecutor::Resident(resident) => resident.forget_idle_reader(now_ms),
+        }
+        if let Some(idle_since_ms) = now_ms.checked_sub(PREPARED_IDLE_MS) {
+            self.replica.unload_if_idle(idle_since_ms);
+        }
     }
 
     /// The bytes of the machine's state on this node's disk, as far as it is flushed.
@@ -208,8 +232,8 @@ impl Machine {
         self.open.as_ref().ok().map(|parts| &parts.replica)
     }
 
-    /// Whether reads go to another node, because this one has no replica, or one that has yet to catch up or
-    /// has left its group.
+    /// Whether reads go to another node, because this one has no replica, or one that has yet to catch up, is
+    /// damaged or has left its group.
     pub fn is_read_elsewhere(&self) -> bool {
         let replica = match &self.open {
             Ok(open) => &open.replica,
@@ -217,7 +241,7 @@ impl Machine {
         };
         let is_new = || replica.read_state().applied.module.is_none();
         let is_learner = || replica.role().map_or_else(is_new, |role| role.role == Role::Learner);
-        replica.has_moved() || self.record.replicas.len() > 1 && is_learner()
+        replica.has_moved() || self.record.replicas.len() > 1 && (is_learner() || replica.is_damaged())
     }
 
     /// Runs a read of this node's replica. Fails with `NotLeader`, so that the caller asks another node, if
@@ -337,6 +361,8 @@ pub struct ResidentQueries {
     /// The number of installed snapshots when the reader was last used. After another one, the reader is
     /// outdated.
     installs: AtomicU64,
+    /// When the reader was first found unused since its last query; 0 before that.
+    idle_since_ms: AtomicU64,
 }
 
 impl ResidentQueries {
@@ -344,7 +370,15 @@ impl ResidentQueries {
     pub fn new(components: MachineComponents, saved: Index, rules: String) -> ResidentQueries {
         let reader = Mutex::new(Reader::new(Box::new(components.clone())));
         let (saved, saving) = (AtomicU64::new(saved.0), Mutex::new(()));
-        ResidentQueries { components, rules, reader, saved, saving, installs: AtomicU64::new(0) }
+        ResidentQueries {
+            components,
+            rules,
+            reader,
+            saved,
+            saving,
+            installs: AtomicU64::new(0),
+            idle_since_ms: AtomicU64::new(0),
+        }
     }
 
     /// Creates another instance for a call that may take long, so that queries do not wait for it.
@@ -389,11 +423,21 @@ impl ResidentQueries {
     /// Locks the reader, and resets it if a snapshot has replaced the machine's state since it was last used.
     fn reader(&self, replica: &Replica) -> MutexGuard<'_, Reader> {
         let mut reader = self.reader.lock();
+        self.idle_since_ms.store(0, Ordering::Relaxed);
         let installs = *replica.installs().borrow();
         if self.installs.swap(installs, Ordering::AcqRel) != installs {
             reader.forget();
         }
         reader
+    }
+
+    fn forget_idle_reader(&self, now_ms: u64) {
+        let Some(mut reader) = self.reader.try_lock() else { return };
+        match self.idle_since_ms.load(Ordering::Relaxed) {
+            0 => self.idle_since_ms.store(now_ms, Ordering::Relaxed),
+            since_ms if now_ms >= since_ms + READER_IDLE_MS => reader.forget(),
+            _ => {}
+        }
     }
 
     /// Drops the instance for queries, so that the next one starts from the last snapshot.

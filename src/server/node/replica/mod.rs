@@ -11,6 +11,7 @@
 //! - `open`: opens a replica; `machine`, `registry`: the open machines; `stored_queries`: queries of stored
 //!   ones
 //! - `consistency_check`: compares hashes with the leader; `halt_record`: the stored reason of a halt
+//! - `damage`: the damage that is known and not healed
 //! - `inline_sync`: syncs the log for a lone command on its connection's thread
 //! - `leader_wait`: holds requests while their group has no leader
 //! - `outbox_signal`: wakes the task that delivers timers, messages and webhooks
@@ -27,6 +28,7 @@ pub(in crate::node) mod calls;
 pub(in crate::node) mod consistency_check;
 pub(in crate::node) mod context;
 pub(in crate::node) mod crash_reasons;
+pub(in crate::node) mod damage;
 pub(in crate::node) mod halt_record;
 pub(in crate::node) mod inline_sync;
 pub(in crate::node) mod leader_wait;
@@ -79,7 +81,7 @@ use crate::node::replica::read_tracker::{TrackerSlot, Written};
 use crate::node::replica::recent::Window;
 use crate::node::replica::workers::fairness::Pass;
 use crate::priority;
-use crate::raft::{Role, RoleChange, SnapshotHead};
+use crate::raft::{ReadPoint, Role, RoleChange, SnapshotHead};
 use crate::thread_safe::thread_safe;
 use crate::time::{Clock, Now};
 use crate::watch::{HistoryView, Hub};
@@ -169,6 +171,8 @@ pub struct Replica {
     is_awaited: AtomicBool,
     role: Mutex<Option<RoleChange>>,
     time: ReadClock,
+    /// Whether it cannot follow its leader, as far as streams have asked.
+    is_cut_off: AtomicBool,
     /// The highest term of any applied entry.
     applied_term: AtomicU64,
     halted: ArcSwap<Option<Halted>>,
@@ -195,7 +199,8 @@ pub struct Replica {
 }
 
 thread_safe!(Replica: group, queue, taken, sweeps, heavy_until_ms, bytes_until_ms, has_long_commands, applier,
-    read_state, applied, is_awaited, role, time, applied_term, halted, left_leadership_ms, missing_module,
+    read_state, applied, is_awaited, role, time, is_cut_off,
+    applied_term, halted, left_leadership_ms, missing_module,
     backlog, exempt_until_ms, installs, forks, recent, hub, tracker, usage, calls, query_crashes, outbox);
 
 /// Why a machine is not served here.
@@ -210,6 +215,8 @@ struct Halted {
 pub enum HaltEnd {
     /// A snapshot that replaces the state.
     Snapshot,
+    /// The same for a state that the disk has damaged. The node asks for the snapshot by itself.
+    Healing,
     /// Another attempt to apply the entry, or a snapshot.
     Retry,
     /// Nothing: the machine is closed on this node.
@@ -219,6 +226,8 @@ pub enum HaltEnd {
 impl Replica {
     /// A replica whose state is `read_state`.
     pub fn new(group: GroupId, applier: Applier, read_state: ReadState, hub: Arc<Hub>) -> Replica {
+        let time = ReadClock::default();
+        time.note_stamp(read_state.applied.time, read_state.at_ms);
         Replica {
             group,
             queue: Mutex::default(),
@@ -235,7 +244,8 @@ impl Replica {
             applied: Notify::new(),
             is_awaited: AtomicBool::new(false),
             role: Mutex::new(None),
-            time: ReadClock::default(),
+            time,
+            is_cut_off: AtomicBool::new(false),
             applied_term: AtomicU64::new(0),
             halted: ArcSwap::from_pointee(None),
             left_leadership_ms: AtomicU64::new(0),
@@ -391,6 +401,9 @@ impl Replica {
     /// Publishes the state after a batch to queries.
     pub(super) fn publish(&self, read_state: ReadState, written: Written) {
         let (term, after, before) = (read_state.term, &read_state.applied, self.read_state());
+        if after.time != before.applied.time {
+            self.time.note_stamp(after.time, read_state.at_ms);
+        }
         // A fault may have kept the entry before this one from being published.
         let is_continuous = after.index == before.applied.index.next()
             && after.module == before.applied.module
@@ -423,6 +436,16 @@ impl Replica {
         }
     }
 
+    /// Drops the component and the prepared instance of a replica that has applied nothing since
+    /// `idle_since_ms`.
+    pub(super) fn unload_if_idle(&self, idle_since_ms: u64) {
+        if self.read_state.load().at_ms <= idle_since_ms
+            && let Some(mut applier) = self.try_applier()
+        {
+            applier.unload();
+        }
+    }
+
     /// The state that queries read.
     pub fn read_state(&self) -> Arc<ReadState> {
         self.read_state.load_full()
@@ -439,7 +462,7 @@ impl Replica {
         self.forks.fetch_add(1, Ordering::Release);
     }
 
-    /// How many forks it has applied, for tasks that must drop what they cached.
+    /// How many forks and steps of its time it has applied, for tasks that must drop what they cached.
     pub fn forks(&self) -> u64 {
         self.forks.load(Ordering::Acquire)
     }
@@ -466,18 +489,53 @@ impl Replica {
 
     /// The current time for queries of `read_state`, in milliseconds since the Unix epoch.
     pub fn time_ms(&self, read_state: &ReadState, clock: &Clock) -> u64 {
-        self.time.read(read_state.applied.time, read_state.at_ms, clock.now())
+        self.time.read(read_state.applied.index, read_state.applied.time, clock.elapsed_ns() / 1_000_000)
     }
 
-    /// Records a time that the leader read from the log's clock.
-    pub(super) fn note_time(&self, time: LogTime) {
-        self.time.note(time);
+    /// How far the machine's time is ahead of the cluster's. Only a leader knows that exactly.
+    pub(in crate::node) fn ahead_ms(&self, context: &NodeContext) -> i64 {
+        let (state, now) = (self.read_state.load(), context.cluster_clock.now());
+        self.time.read(state.applied.index, state.applied.time, now.monotonic_ms) as i64 - now.wall_ms as i64
+    }
+
+    /// Records the leader's time in a read point that this replica has reached.
+    pub(super) fn note_time(&self, point: ReadPoint, clock: &Clock) {
+        self.time.note_reading(point.index, point.time, clock.elapsed_ns() / 1_000_000);
+    }
+
+    /// Records that the machine's time has jumped in `term`, before the state after that is published.
+    fn note_step(&self, applied: &AppliedState, term: Term, clock: &Clock) {
+        // Locked, so that a new term's clock is not overwritten.
+        let role = self.role.lock();
+        let is_own = role.is_some_and(|role| role.role == Role::Leader && role.term == term);
+        self.time.note_step(applied.index, applied.time, is_own, clock.now().monotonic_ms);
+    }
+
+    /// Sets whether it cannot follow its leader. If so, wakes its streams, which then end.
+    pub(in crate::node) fn set_cut_off(&self, is_cut_off: bool) {
+        if !self.is_cut_off.swap(is_cut_off, Ordering::SeqCst) && is_cut_off {
+            tracing::warn!(group = %self.group, "a replica cannot follow its leader: its streams end");
+            self.hub.wake_all();
+            self.tracker.change(Index(0), Written::Everything, || ());
+        }
+    }
+
+    /// Fails if its streams would miss changes.
+    pub(in crate::node) fn check_current(&self) -> Result<(), Error> {
+        if !self.is_cut_off.load(Ordering::SeqCst) {
+            return Ok(());
+        }
+        let why = "this node cannot follow the machine's leader, for lack of a link, a majority or a working \
+            disk: resume at another node";
+        Err(Error::Unavailable(why.into()))
     }
 
     /// Sets the role. `time` is what the log's clock shows `now`, if this replica leads.
     pub(in crate::node) fn set_role(&self, role: RoleChange, time: Option<LogTime>, now: Now) {
-        self.time.set_leading(time, now);
-        *self.role.lock() = Some(role);
+        let mut known = self.role.lock();
+        self.time.set_leading(time, now.monotonic_ms);
+        *known = Some(role);
+        drop(known);
         self.outbox.wake();
     }
 
@@ -593,6 +651,11 @@ impl Replica {
     /// Whether the machine is closed on this node.
     pub(in crate::node) fn ended(&self) -> bool {
         self.halt_end() == Some(HaltEnd::Never)
+    }
+
+    /// Whether it is halted because the disk has damaged its state.
+    pub(in crate::node) fn is_damaged(&self) -> bool {
+        self.halt_end() == Some(HaltEnd::Healing)
     }
 
     /// Whether this replica is closed because it has moved to another node.

@@ -7,7 +7,7 @@ use super::applier::{Applier, Executor, OnChange};
 use super::context::NodeContext;
 use super::halt_record::HaltRecord;
 use super::raft_loop::RaftRequest;
-use super::{HaltEnd, ReadState, Replica, recovery};
+use super::{ReadState, Replica, recovery};
 use crate::entry::{GroupLog, Membership};
 use crate::error::Error;
 use crate::id::{GroupId, Index, NodeId, ReplicaId, Term};
@@ -132,7 +132,7 @@ pub fn open_replica(
     requests.push(RaftRequest::Input(Input::Open(Box::new(start))));
     if let Some(note) = note {
         tracing::warn!(%group, why = note.why, "the machine stays halted here");
-        replica.halt(&note.why, HaltEnd::Snapshot);
+        replica.halt(&note.why, note.end());
         requests.push(RaftRequest::Input(Input::Halted { group, halted: true }));
     }
     context.raft_loop.send_all(requests);

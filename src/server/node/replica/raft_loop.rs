@@ -40,7 +40,6 @@ use crate::raft::{
     ApplyJob, GroupStatus, Input, LogLoad, MembershipStep, MultiRaft, MultiRaftConfig, Output, ProposalId,
     ProposeError, Proposed, ReadError, ReadId, ReadPoint, ReadReady, Role, RoleChange, SnapshotHead, Survey,
 };
-use crate::time::Clock;
 use crate::trace::TraceContext;
 use crate::wakeup;
 
@@ -243,12 +242,7 @@ impl RaftHandle {
     }
 
     /// Starts the loop, with a thread for ticks and disk reads.
-    pub fn start(
-        &self,
-        config: MultiRaftConfig,
-        clock: Clock,
-        context: Arc<NodeContext>,
-    ) -> Result<JoinHandle<()>, Fault> {
+    pub fn start(&self, config: MultiRaftConfig, context: Arc<NodeContext>) -> Result<JoinHandle<()>, Fault> {
         let (tasks, receiver) = channel::new();
         self.shared.tasks.get_or_init(|| tasks.clone());
         let tick_ms = config.tick_ms;
@@ -263,7 +257,6 @@ impl RaftHandle {
             spawned.map_err(|e| Fault::new(format!("cannot start the thread of the raft loop: {e}")))?;
         *self.shared.raft_loop.lock() = Some(RaftLoop {
             multi_raft: MultiRaft::new(config),
-            clock,
             context,
             tasks,
             requests: Vec::new(),
@@ -396,7 +389,6 @@ fn read(context: &NodeContext, load: &LogLoad) -> Result<Input, Fault> {
 /// The raft loop: the Raft groups, and the requests that wait for them.
 struct RaftLoop {
     multi_raft: MultiRaft,
-    clock: Clock,
     context: Arc<NodeContext>,
     tasks: Sender<Task>,
     /// Buffers of one step: its requests, their inputs and the output.
@@ -444,7 +436,7 @@ impl RaftLoop {
             let mut requests = std::mem::take(&mut self.requests);
             requests.drain(..).for_each(|order| self.take(order));
             self.requests = requests;
-            self.multi_raft.handle(self.clock.now(), self.inputs.drain(..), &mut self.out);
+            self.multi_raft.handle(self.context.cluster_clock.now(), self.inputs.drain(..), &mut self.out);
             self.dispatch(shortcut)?;
             self.answer_questions();
             self.schedule_deadline();

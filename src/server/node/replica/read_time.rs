@@ -1,53 +1,78 @@
 //! The time that queries see: what this replica knows of the log's clock, and never less than before.
 //!
-//! A leader reads the clock. Another replica adds the time since it applied the last batch to that batch's
-//! timestamp. This estimate is late, but it never goes back: a lease that has ended for one reader has ended
-//! for all later readers on this node. A linearizable read brings the leader's reading of the clock (see
-//! [`ReadPoint`](crate::raft::ReadPoint)), so that the same holds from one replica to the next. A new leader
-//! whose wall clock is behind may show an earlier time than the one before, until its clock has caught up.
+//! A leader reads the clock. Another replica counts on from the last batch's timestamp. This estimate is
+//! late, but it never goes back: a lease that has ended for one reader has ended for all later readers on
+//! this node. A linearizable read brings the leader's reading of the clock (see
+//! [`ReadPoint`](crate::raft::ReadPoint)), so that the same holds from one replica to the next.
+//!
+//! A step of the machine's time begins all this anew.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use parking_lot::Mutex;
 
-use crate::id::LogTime;
-use crate::time::Now;
+use crate::id::{Index, LogTime};
 
-/// The time that queries of one machine see on this node.
+/// The time that queries of one machine see on this node. `now_ms` is the monotonic time.
 #[derive(Debug, Default)]
-pub struct ReadClock {
-    /// The latest time that a query saw here, or that a leader sent.
-    latest_ms: AtomicU64,
-    /// While this replica leads: how far the log's clock is ahead of the monotonic clock; otherwise 0.
-    ahead_ms: AtomicU64,
+pub struct ReadClock(Mutex<Readings>);
+
+#[derive(Debug, Default)]
+struct Readings {
+    /// The latest time that a query saw.
+    latest_ms: u64,
+    /// How far the log's clock is ahead of the monotonic clock, by the last batch or a leader's reading.
+    estimated_ms: u64,
+    /// The same exactly, while this replica leads; otherwise 0.
+    leading_ms: u64,
+    /// The index of the last step, and the time before it.
+    last_step: (Index, u64),
+}
+
+impl Readings {
+    fn time_ms(&self, now_ms: u64) -> u64 {
+        self.latest_ms.max(self.estimated_ms.max(self.leading_ms).saturating_add(now_ms))
+    }
 }
 
 impl ReadClock {
-    /// Sets what the log's clock shows `now`, if this replica leads, or `None` if it does not.
-    pub fn set_leading(&self, time: Option<LogTime>, now: Now) {
-        let ahead_ms = time.map_or(0, |time| time.0.saturating_sub(now.monotonic_ms));
-        self.ahead_ms.store(ahead_ms, Ordering::Release);
+    /// Sets the time of the log's clock if this replica leads, or `None` if it does not.
+    pub fn set_leading(&self, time: Option<LogTime>, now_ms: u64) {
+        let mut readings = self.0.lock();
+        readings.estimated_ms = readings.estimated_ms.max(readings.leading_ms);
+        readings.leading_ms = time.map_or(0, |time| time.0.saturating_sub(now_ms));
     }
 
-    /// Records a time that the leader read from the log's clock.
-    pub fn note(&self, time: LogTime) {
-        self.latest_ms.fetch_max(time.0, Ordering::AcqRel);
+    /// Records a new timestamp of the state.
+    pub fn note_stamp(&self, stamp: LogTime, now_ms: u64) {
+        self.0.lock().estimated_ms = stamp.0.saturating_sub(now_ms);
     }
 
-    /// The time for a query, in milliseconds since the Unix epoch. The last batch of the state that it reads
-    /// has the timestamp `stamp`, and was applied here at `applied_ms` on the monotonic clock.
-    pub fn read(&self, stamp: LogTime, applied_ms: u64, now: Now) -> u64 {
-        let since_ms = now.monotonic_ms.saturating_sub(applied_ms);
-        let leading_ms = match self.ahead_ms.load(Ordering::Acquire) {
-            0 => 0,
-            ahead_ms => ahead_ms.saturating_add(now.monotonic_ms),
-        };
-        let time_ms = stamp.0.saturating_add(since_ms).max(leading_ms);
-        // Most reads find the current millisecond already recorded, and skip a write to the shared cache
-        // line.
-        let latest_ms = self.latest_ms.load(Ordering::Acquire);
-        if time_ms <= latest_ms {
-            return latest_ms;
+    /// Records the leader's time for a read at `index`, which is applied here.
+    pub fn note_reading(&self, index: Index, time: LogTime, now_ms: u64) {
+        let mut readings = self.0.lock();
+        if index >= readings.last_step.0 {
+            readings.estimated_ms = readings.estimated_ms.max(time.0.saturating_sub(now_ms));
+            readings.latest_ms = readings.latest_ms.max(time.0);
         }
-        self.latest_ms.fetch_max(time_ms, Ordering::AcqRel).max(time_ms)
+    }
+
+    /// Records a step at `index`, before its state is published. It `is_own` if this replica made it in its
+    /// present term.
+    pub fn note_step(&self, index: Index, stamp: LogTime, is_own: bool, now_ms: u64) {
+        let mut readings = self.0.lock();
+        let estimated_ms = stamp.0.saturating_sub(now_ms);
+        let leading_ms = if is_own { estimated_ms } else { readings.leading_ms };
+        *readings =
+            Readings { latest_ms: 0, estimated_ms, leading_ms, last_step: (index, readings.time_ms(now_ms)) };
+    }
+
+    /// The time for a query of the state at `index`, whose last batch has the timestamp `stamp`.
+    pub fn read(&self, index: Index, stamp: LogTime, now_ms: u64) -> u64 {
+        let mut readings = self.0.lock();
+        if index < readings.last_step.0 {
+            return readings.last_step.1.max(stamp.0);
+        }
+        readings.latest_ms = readings.time_ms(now_ms).max(stamp.0);
+        readings.latest_ms
     }
 }
 
@@ -55,43 +80,46 @@ impl ReadClock {
 mod tests {
     use super::*;
 
-    fn at(monotonic_ms: u64) -> Now {
-        Now { monotonic_ms, wall_ms: 0 }
+    fn stamped(stamp_ms: u64) -> ReadClock {
+        let time = ReadClock::default();
+        time.note_stamp(LogTime(stamp_ms), 0);
+        time
+    }
+
+    fn read(time: &ReadClock, index: u64, now_ms: u64) -> u64 {
+        time.read(Index(index), LogTime(0), now_ms)
     }
 
     #[test]
-    fn it_is_the_last_stamp_and_the_time_since() {
-        let time = ReadClock::default();
-        assert_eq!(time.read(LogTime(1_000), 50, at(50)), 1_000);
-        assert_eq!(time.read(LogTime(1_000), 50, at(57)), 1_007);
+    fn it_counts_on_from_the_last_stamp_and_a_late_batch_does_not_set_it_back() {
+        let time = stamped(5_000);
+        assert_eq!(read(&time, 1, 300), 5_300);
+        time.note_stamp(LogTime(5_100), 300);
+        assert_eq!([310, 600].map(|now_ms| read(&time, 2, now_ms)), [5_300, 5_400]);
     }
 
     #[test]
-    fn a_batch_that_took_longer_to_apply_takes_nothing_back() {
-        let time = ReadClock::default();
-        assert_eq!(time.read(LogTime(1_000), 50, at(80)), 1_030);
-        // Its timestamp is 25 ms after the previous one, but it was applied 31 ms after it.
-        assert_eq!(time.read(LogTime(1_025), 81, at(81)), 1_030);
-        assert_eq!(time.read(LogTime(1_025), 81, at(85)), 1_030, "unchanged until the log has caught up");
-        assert_eq!(time.read(LogTime(1_025), 81, at(90)), 1_034);
+    fn it_counts_on_from_a_leaders_reading() {
+        let time = stamped(5_000);
+        time.note_reading(Index(1), LogTime(90_000), 100);
+        assert_eq!(read(&time, 1, 600), 90_500);
     }
 
     #[test]
-    fn the_leaders_time_is_a_lower_bound_for_reads() {
-        let time = ReadClock::default();
-        time.note(LogTime(1_500));
-        assert_eq!(time.read(LogTime(1_000), 50, at(60)), 1_500);
-        time.note(LogTime(0));
-        assert_eq!(time.read(LogTime(1_000), 50, at(600)), 1_550);
+    fn a_leader_reads_the_logs_clock_and_counts_on_as_a_follower() {
+        let time = stamped(5_000);
+        time.set_leading(Some(LogTime(90_000)), 100);
+        assert_eq!(read(&time, 1, 150), 90_050);
+        time.set_leading(None, 200);
+        assert_eq!(read(&time, 1, 600), 90_500);
     }
 
     #[test]
-    fn a_leader_shows_the_logs_clock() {
-        let time = ReadClock::default();
-        time.set_leading(Some(LogTime(2_000)), at(100));
-        assert_eq!(time.read(LogTime(1_000), 50, at(130)), 2_030);
-        time.set_leading(None, at(140));
-        assert_eq!(time.read(LogTime(1_000), 50, at(150)), 2_030, "it continues from its estimate");
-        assert_eq!(time.read(LogTime(2_060), 150, at(160)), 2_070);
+    fn no_reading_from_before_a_rewind_outlasts_it() {
+        let time = stamped(90_000);
+        time.set_leading(Some(LogTime(90_000)), 0);
+        time.note_step(Index(5), LogTime(1_000), true, 10);
+        time.note_reading(Index(4), LogTime(90_010), 20);
+        assert_eq!([4, 5].map(|index| read(&time, index, 30)), [90_010, 1_020]);
     }
 }

@@ -10,6 +10,7 @@ use tokio::sync::{Notify, watch};
 
 use super::Replica;
 use super::machine::Machine;
+use crate::error::Error;
 use crate::id::GroupId;
 use crate::messages::World;
 
@@ -109,6 +110,17 @@ impl Registry {
         match group {
             GroupId::CATALOG => self.catalog_replica.get().cloned(),
             group => self.open.read().by_group.get(&group)?.replica().cloned(),
+        }
+    }
+
+    /// The same, or an error if it cannot serve.
+    pub(in crate::node) fn serving(&self, group: GroupId) -> Result<Arc<Replica>, Error> {
+        match self.by_group(group) {
+            Some(machine) => Ok(machine.serving()?.replica.clone()),
+            None => self
+                .replica_of(group)
+                .filter(|it| it.halted().is_none())
+                .ok_or(Error::NotLeader { leader: None }),
         }
     }
 

@@ -28,7 +28,7 @@ use crate::wasm::instance::last_query_fuel;
 /// Runs the queries of one stored machine: in warm instances of its component, or without it if that is the
 /// `builtin:kv` of this release.
 pub struct StoredQueries {
-    pools: Pools,
+    pub(super) pools: Pools,
     /// For `builtin:kv`.
     key_counts: KeyCounts,
     long: LongFunctions,

@@ -49,7 +49,7 @@ impl Router {
     /// Waits until this node's catalog has every change that was acknowledged before the call.
     pub async fn confirm_catalog(&self) -> Result<(), Error> {
         let point = self.read_point(GroupId::CATALOG, false).await?;
-        self.wait_applied(&self.catalog.replica, point.index).await
+        self.wait_readable(&self.catalog.replica, point.index).await
     }
 
     /// Waits until the catalog here has every change that was committed before this call. Retries while there

@@ -10,6 +10,7 @@ use crate::kv::Kind;
 use crate::kv::messages::{Request, TxnRequest};
 use crate::machine::batch::{Act, Operation};
 use crate::machine::outbox::Step;
+use crate::machine::table_editor;
 use crate::node::disk::DiskLevel;
 
 impl Router {
@@ -34,6 +35,9 @@ impl Router {
                     // An idempotency key stores the answer, also that of a read.
                     let with_key = (!operation.idempotency_key.is_empty()).then_some(DiskLevel::Critical);
                     kv_refused_from(command).or(with_key)
+                }
+                Some(Act::Command(command)) if table_editor::is_deletion(&operation.user, command) => {
+                    Some(DiskLevel::Critical)
                 }
                 Some(Act::Command(_) | Act::Deliver(_) | Act::Grant(_) | Act::GrantAs(_)) => {
                     Some(DiskLevel::Full)
@@ -72,9 +76,13 @@ impl Router {
         let name = self.catalog.node_name(node);
         let remedy = match level {
             DiskLevel::Critical => {
-                "deleted keys take space until `statehouse kv compact`: compact, then delete more"
+                "deleted keys take space until `statehouse kv compact`: compact, then delete more. The \
+                 rows of tables are compacted by themselves, within seconds"
             }
-            _ => "enlarge the disk, delete a machine, or delete keys and run `statehouse kv compact`",
+            _ => {
+                "enlarge the disk, delete a machine, `statehouse table delete` rows, or delete keys and run \
+                 `statehouse kv compact`"
+            }
         };
         Error::LimitReached(format!(
             "the disk of the node {name:?} is full (less than `storage.disk_free_bytes_min` is free): \

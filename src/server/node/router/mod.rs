@@ -11,6 +11,7 @@
 //! - `catalog`: changes the catalog, and waits for its changes; `groups`: the Raft groups on this node
 //! - `disk_full`: refuses operations that a full disk has no room for; `handover_check`: tests upgrades first
 //! - `readiness`: asks replicas whether they can serve, and transfers leaderships to them
+//! - `impairment`: turns requests away from a slow disk or a broken link
 //! - `module_switch`: keeps the module of an upgrade from being deleted
 //! - `stored_outcome`: reads the outcome of a sequence number or an idempotency key
 //! - `principals`: adds a user's roles and quota to a request
@@ -26,6 +27,7 @@ mod find;
 mod groups;
 mod handover_check;
 mod host_codes;
+mod impairment;
 mod module_switch;
 mod principals;
 mod readiness;
@@ -61,6 +63,7 @@ use crate::raft::Role;
 use crate::thread_safe::thread_safe;
 use crate::time::Clock;
 use crate::trace::TraceContext;
+use crate::wasm::memory;
 
 /// Timeout for another node's answer, after which the outcome is unknown. Guests may take long.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -86,6 +89,11 @@ enum Leader {
 /// Queries that may run with the full budget at the same time: each may take a thread and an instance's
 /// memory.
 const LONG_QUERIES_MAX: usize = 8;
+
+/// As many as fit into half of the process's memory, if each takes all that an instance may have.
+fn long_queries_max(instance_bytes_max: usize) -> usize {
+    (memory::available_bytes() / 2 / instance_bytes_max.max(1)).clamp(1, LONG_QUERIES_MAX)
+}
 
 /// Proposes operations, finds machines, waits for replicas and asks other nodes, on behalf of all features.
 pub(in crate::node) struct Router {
@@ -114,7 +122,7 @@ impl Router {
             catalog: base.catalog.clone(),
             lifecycle: base.lifecycle.clone(),
             peers: base.peers.clone(),
-            long_queries: Semaphore::new(LONG_QUERIES_MAX),
+            long_queries: Semaphore::new(long_queries_max(base.config.engine_settings().memory_bytes_max)),
         }
     }
 
@@ -209,6 +217,7 @@ impl Router {
                 return Err(Box::pin(self.explain_compiling(group, no_leader)).await);
             }
             if hint.is_none() {
+                self.check_links(group, used)?;
                 if place.is_none() {
                     place = Some(self.context.leader_wait.enter(operation.size())?);
                 }

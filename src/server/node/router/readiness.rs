@@ -40,6 +40,9 @@ impl Router {
         let (group, clock) = (status.standing.group, Clock::start());
         let node = self.catalog.load().node_of(group, replica);
         let Some(node) = node.filter(|node| self.peers.is_reachable(*node)) else { return Readiness::Silent };
+        if self.context.vitals.is_peer_slow(node) {
+            return Readiness::Halted("its disk is much slower than the others".into());
+        }
         // A replica that has just joined, or needs a snapshot, is not worth the wait.
         let first = status.start.max(Index(1));
         let follows_log = status.matched.iter().any(|(id, matched)| *id == replica && *matched >= first);

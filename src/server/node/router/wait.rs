@@ -30,10 +30,11 @@ impl Router {
             Consistency::Linearizable | Consistency::Lease if replica.can_read_locally() => Ok(()),
             Consistency::Linearizable | Consistency::Lease => {
                 let point = self.read_point(replica.group, consistency == Consistency::Lease).await?;
-                replica.note_time(point.time);
-                self.wait_applied(replica, point.index).await
+                self.wait_readable(replica, point.index).await?;
+                replica.note_time(point, &self.context.clock);
+                Ok(())
             }
-            Consistency::Local { min_index } => self.wait_applied(replica, min_index).await,
+            Consistency::Local { min_index } => self.wait_readable(replica, min_index).await,
         }
     }
 

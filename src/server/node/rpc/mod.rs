@@ -11,6 +11,7 @@ mod rehearsal;
 mod replay;
 mod tables;
 mod versions;
+mod vitals;
 mod watch;
 
 use bytes::Bytes;
@@ -28,6 +29,7 @@ pub use self::replay::{ReplayAnswer, ReplayQuery};
 pub use self::tables::{TablesAnswer, TablesCall, TablesQuery};
 pub(crate) use self::versions::LocalEffects;
 pub use self::versions::{DataAnswer, DataQuery, EffectsOf, VersionsAnswer, VersionsQuery};
+pub use self::vitals::NodeVitals;
 pub use self::watch::{WatchPoll, WatchPollResponse};
 use crate::entry::Membership;
 use crate::error::{Error, Fault};
@@ -38,6 +40,7 @@ use crate::machine::settings::Settings;
 use crate::messages::backup::{ExportRequest, ImportRequest, StepResponse};
 use crate::messages::divergence::{Effects, Explanation};
 use crate::messages::{Applied, Consistency, LeasePage, NodeReport, QueryResponse, ReplicaLog};
+use crate::proto::v1::RewindMachineResponse;
 use crate::raft::SnapshotHead;
 
 /// A command's outcome, with the reason that only this node knows.
@@ -60,7 +63,8 @@ pub struct RpcRequest {
     /// The method; `None` if a newer version sent one that is not known here.
     #[prost(
         oneof = "RpcMethod",
-        tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,20,21,22,23,24,25,26,27,28,29,40,41,43,45,46"
+        tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,20,21,22,23,24,25,26,27,28,29,\
+            40,41,43,45,46,47,48,49"
     )]
     pub question: Option<RpcMethod>,
 }
@@ -170,6 +174,16 @@ pub enum RpcMethod {
     /// Confirm that the receiver's logs end at these indexes. Releases up to 0.4.0 refuse the request.
     #[prost(message, tag = "46")]
     ConfirmLogEnds(LogEnds),
+    /// Report the clock, the disk and the links. For nodes that support cluster version 10, as are the next
+    /// two.
+    #[prost(message, tag = "47")]
+    Vitals(()),
+    /// Check the checksums of this group's replica.
+    #[prost(uint64, tag = "48")]
+    Scrub(u64),
+    /// Describe a rewind of this group's machine.
+    #[prost(uint64, tag = "49")]
+    PreviewRewind(u64),
 }
 
 /// The parameters of [`RpcMethod::Leases`].
@@ -417,7 +431,10 @@ impl SnapshotOffer {
 #[derive(Clone, PartialEq, Message)]
 pub struct RpcResponse {
     /// The result; `None` if a newer version sent one that is not known here.
-    #[prost(oneof = "RpcResult", tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,40,41,43,45,46")]
+    #[prost(
+        oneof = "RpcResult",
+        tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,40,41,43,45,46,47,49"
+    )]
     pub answer: Option<RpcResult>,
 }
 
@@ -496,6 +513,12 @@ pub enum RpcResult {
     /// The ends of logs that a node confirms.
     #[prost(message, tag = "46")]
     Quorums(Quorums),
+    /// The answer to a probe.
+    #[prost(message, tag = "47")]
+    Vitals(NodeVitals),
+    /// The effects of a rewind.
+    #[prost(message, tag = "49")]
+    Rewind(RewindMachineResponse),
 }
 
 /// An error that is sent to another node.

@@ -11,6 +11,7 @@ use crate::error::Error;
 use crate::interface::json_string;
 use crate::machine::idempotency::key::IdempotencyKey;
 use crate::machine::outcome::{HostCode, Outcome, Refusal};
+use crate::machine::table_editor::DELETION;
 use crate::messages::tables::write_refusal::Cause;
 use crate::messages::tables::{WriteRefusal, WriteRequest, WriteResponse};
 use crate::node::requester::Requester;
@@ -64,7 +65,7 @@ fn command(
     let name = json_string(&table.name);
     let mut command = match kind {
         TableWrite::Put => format!(r#"{{"$put":{{"table":{name},"rows":["#),
-        TableWrite::Delete => format!(r#"{{"$delete":{{"table":{name},"keys":["#),
+        TableWrite::Delete => format!(r#"{DELETION}{{"table":{name},"keys":["#),
         TableWrite::Reindex => return Ok(format!(r#"{{"$reindex":{{"table":{name}}}}}"#)),
     };
     for (at, row) in request.rows.iter().enumerate() {

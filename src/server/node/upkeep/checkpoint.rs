@@ -1,5 +1,6 @@
 //! Checkpoints: flushes the state and truncates the log behind it. The same thread deletes replaced rows,
-//! releases old views, and proposes trims of event history and the deletion of expired idempotency keys.
+//! releases old views and idle instances, and proposes trims of event history and the deletion of expired
+//! idempotency keys.
 //!
 //! Among many machines, a checkpoint truncates only the logs of those that have changed. The others have
 //! their views renewed and their logs truncated in turn afterwards: all at once would stall the raft loop.
@@ -97,6 +98,8 @@ impl Checkpointer {
             self.deadlines.round(&visit, &self.context)?;
             self.recent.round(&visit, &self.context)?;
             self.tidy_idle(&visit);
+            let open = visit.in_turn().iter().filter_map(|machine| machine.open.as_ref().ok());
+            open.for_each(|open| open.free_idle_instances(&self.context));
             if self.turns_left > 0 {
                 self.turns_left = self.turns_left.saturating_sub(visit.in_turn().len());
                 self.follow_checkpoint(visit.in_turn().iter().filter_map(|machine| machine.replica()));

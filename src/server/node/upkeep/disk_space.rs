@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use super::idle_compaction::IdleCompaction;
 use super::periodic::PeriodicThread;
 use crate::error::{Error, Fault};
 use crate::id::NodeId;
@@ -91,10 +92,10 @@ impl DiskMonitor {
     }
 }
 
-/// Starts the thread that compacts the databases while the disk is full. RocksDB alone would wait for more
-/// writes. The thread also keeps compactions small while space is short.
-pub fn start_reclaimer(context: Arc<NodeContext>) -> Result<PeriodicThread, Fault> {
-    let (mut due_ms, mut was_short) = (0, false);
+/// Starts the thread that compacts the databases while the disk is full, or the node is quiet.
+/// The thread also keeps compactions small while space is short.
+pub fn start_reclaimer(context: Arc<NodeContext>, registry: Arc<Registry>) -> Result<PeriodicThread, Fault> {
+    let (mut due_ms, mut was_short, mut idle) = (0, false, IdleCompaction::default());
     PeriodicThread::start("reclaim", context.clone(), move |stopping| {
         let is_short = context.disks.own() >= DiskLevel::Low;
         if std::mem::replace(&mut was_short, is_short) != is_short
@@ -103,8 +104,11 @@ pub fn start_reclaimer(context: Arc<NodeContext>) -> Result<PeriodicThread, Faul
             tracing::warn!(%error, "cannot adapt compactions to the free space of the disk");
         }
         let begun_ms = context.clock.now().monotonic_ms;
-        if stopping || begun_ms < due_ms || context.disks.own() < DiskLevel::Full {
+        if stopping || begun_ms < due_ms {
             return Ok(());
+        }
+        if context.disks.own() < DiskLevel::Full {
+            return idle.round(&context, &registry);
         }
         context.log.compact_deleted()?;
         context.state.compact_deleted()?;

@@ -7,11 +7,12 @@
 //! - `retention`: trims event history
 //! - `deadlines`: finds expired idempotency keys, unfinished rollbacks, and kept states whose time is over
 //! - `machine_gc`: deletes the state of removed machines
-//! - `disk_space`: watches the disk, and frees space when it is full
+//! - `disk_space`: watches the disk, and frees space when it is full; `idle_compaction`: on a quiet node
 
 pub(in crate::node) mod checkpoint;
 mod deadlines;
 pub(in crate::node) mod disk_space;
+mod idle_compaction;
 pub(in crate::node) mod machine_gc;
 pub(in crate::node) mod periodic;
 pub(in crate::node) mod resident_snapshots;

@@ -22,7 +22,6 @@ use crate::net::{DownloadError, DownloadTarget, FileId};
 use crate::node::background;
 use crate::node::base::Base;
 use crate::node::lifecycle::Lifecycle;
-use crate::node::local_catalog::LocalCatalog;
 use crate::node::replica::Replica;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::machine::QueryExecutor;
@@ -46,7 +45,7 @@ const HEAD_TRIES: u32 = 100;
 pub(in crate::node) struct SnapshotTransfers {
     context: Arc<NodeContext>,
     registry: Arc<Registry>,
-    catalog: Arc<LocalCatalog>,
+
     lifecycle: Arc<Lifecycle>,
     router: Arc<Router>,
     /// The replicas to which a snapshot is on its way.
@@ -61,7 +60,7 @@ impl SnapshotTransfers {
         SnapshotTransfers {
             context: base.context.clone(),
             registry: base.registry.clone(),
-            catalog: base.catalog.clone(),
+
             lifecycle: base.lifecycle.clone(),
             router: router.clone(),
             receivers: Mutex::default(),
@@ -136,7 +135,7 @@ impl SnapshotTransfers {
     ) -> Result<(AppliedState, SnapshotHead), Error> {
         let (replica, resident, engine) = match group {
             // The catalog's own code is the same in all releases.
-            GroupId::CATALOG => (self.catalog.replica.clone(), false, String::new()),
+            GroupId::CATALOG => (self.registry.serving(group)?, false, String::new()),
             group => {
                 let machine = self.registry.by_group(group);
                 let machine = machine.ok_or_else(|| Error::NotFound("the machine was deleted".into()))?;
@@ -265,8 +264,7 @@ impl SnapshotTransfers {
     /// Checks that the replica is halted before `index`. That cannot change meanwhile: only a snapshot ends
     /// it, and the caller has marked the group as receiving one.
     fn check_reseed(&self, group: GroupId, index: Index) -> Result<(), Error> {
-        let machine = self.registry.by_group(group);
-        let replica = machine.as_ref().and_then(|machine| machine.replica());
+        let replica = self.registry.replica_of(group);
         let at = replica
             .filter(|replica| replica.halted().is_some())
             .map(|replica| replica.read_state().applied.index);

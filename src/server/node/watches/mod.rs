@@ -82,6 +82,23 @@ pub struct Watch {
     _permits: (WatchPermit, Option<Permit>),
 }
 
+/// How a watch treats a replica that cannot follow its leader.
+#[derive(Clone, Copy)]
+pub(in crate::node) enum Staleness {
+    Ends,
+    /// As in etcd, whose clients decide with `hasleader`.
+    Waits,
+}
+
+impl Staleness {
+    fn check(self, replica: &Replica) -> Result<(), Error> {
+        match self {
+            Staleness::Ends => replica.check_current(),
+            Staleness::Waits => Ok(()),
+        }
+    }
+}
+
 /// Where the events come from.
 enum EventSource {
     Here(Box<LocalWatch>),
@@ -164,12 +181,13 @@ impl WatchServer {
     }
 
     /// Watches a machine.
-    pub async fn watch(
+    pub(in crate::node) async fn watch(
         self: &Arc<Self>,
         requester: &Requester,
         machine: &str,
         expected: Option<MachineId>,
         spec: WatchSpec,
+        staleness: Staleness,
     ) -> Result<Watch, Error> {
         let _inside = self.lifecycle.enter()?;
         let permit = self.take_watch_permit()?;
@@ -190,7 +208,9 @@ impl WatchServer {
                     RemoteWatch::begin(self.clone(), machine, machine_id, spec.selection, from).await?;
                 EventSource::Elsewhere(Box::new(begun))
             }
-            false => EventSource::Here(Box::new(self.watch_here(&found, spec.selection, from).await?)),
+            false => {
+                EventSource::Here(Box::new(self.watch_here(&found, spec.selection, from, staleness).await?))
+            }
         };
         let first = match &source {
             EventSource::Here(watch) => watch.first,
@@ -217,15 +237,26 @@ impl WatchServer {
         machine: &Machine,
         selection: Selection,
         from: Option<Revision>,
+        staleness: Staleness,
     ) -> Result<LocalWatch, Error> {
         let open = machine.serving()?;
         let replica = open.replica.clone();
-        let permit = open.count_watch(&machine.record.name)?;
+        staleness.check(&replica)?;
+        let permit = open.count_watch(&machine.record.name, &self.context)?;
         let first = self.first_revision(&replica, from).await?;
         let watcher = Watcher::new(replica.hub().clone(), selection, first);
         let asker = watcher.asker();
         let (watcher, reading) = (Some(watcher), None);
-        Ok(LocalWatch { server: self.clone(), replica, watcher, reading, asker, first, _permit: permit })
+        Ok(LocalWatch {
+            server: self.clone(),
+            replica,
+            watcher,
+            reading,
+            asker,
+            first,
+            staleness,
+            _permit: permit,
+        })
     }
 
     /// Ends the watches that wait for their queues, because the node stops.
@@ -394,7 +425,9 @@ impl Watch {
         let is_plain =
             !self.previous && self.idle.is_none() && !self.server.lifecycle.request_tracker.is_closed();
         let (true, EventSource::Here(local)) = (is_plain, &mut self.source) else { return None };
-        let Poll::Ready(step) = local.watcher.as_mut()?.poll(waker) else { return Some(Poll::Pending) };
+        let Poll::Ready(step) = local.watcher.as_mut()?.poll(waker) else {
+            return local.staleness.check(&local.replica).is_ok().then_some(Poll::Pending);
+        };
         Some(Poll::Ready(match step {
             Ok(Step::Events(revised)) => Ok(Watched::Events(watch_events(revised, Vec::new()))),
             Ok(Step::Progress(revision)) => Ok(Watched::Progress(revision)),
@@ -460,6 +493,7 @@ pub(super) struct LocalWatch {
     /// The revision that the watch began with.
     first: Revision,
     _permit: Permit,
+    staleness: Staleness,
 }
 
 impl LocalWatch {
@@ -477,7 +511,13 @@ impl LocalWatch {
             let Some(watcher) = &mut self.watcher else {
                 return Err(Fault::new("the watch has ended: reading history panicked").into());
             };
-            match poll_fn(|context| watcher.poll(context.waker())).await? {
+            let step = poll_fn(|context| {
+                match (watcher.poll(context.waker()), self.staleness.check(&self.replica)) {
+                    (Poll::Pending, Err(why)) => Poll::Ready(Err(why)),
+                    (polled, _) => polled,
+                }
+            });
+            match step.await? {
                 Step::Events(revised) => return Ok(SourceUpdate::Events(revised)),
                 Step::Progress(revision) => return Ok(SourceUpdate::Progress(revision)),
                 Step::Read => Box::pin(self.read()).await?,

@@ -155,10 +155,11 @@ impl WatchServer {
     /// Answers another node's request for the next events of a watch.
     pub async fn watch_for_other(self: &Arc<Self>, words: WatchPoll) -> Result<RpcResult, Error> {
         let found = self.find(&words.machine, MachineId::parse(&words.machine_id)).await?;
-        if found.is_read_elsewhere() {
+        if found.is_read_elsewhere() || found.serving().is_err() {
             return Err(Error::NotLeader { leader: None });
         }
-        let mut watch = self.watch_here(&found, words.selection()?, words.from()).await?;
+        let mut watch =
+            self.watch_here(&found, words.selection()?, words.from(), super::Staleness::Ends).await?;
         let begun = watch.first;
         let (mut revisions, mut bytes, mut next, mut complete) = (Vec::new(), 0, begun, false);
         let wait = Duration::from_millis(words.wait_ms.min(WAIT_MS));

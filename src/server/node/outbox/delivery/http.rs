@@ -19,7 +19,7 @@ use crate::catalog::Destination;
 use crate::error::Error;
 use crate::http_client::{self, is_local};
 use crate::machine::outbox::{RESPONSE_BYTES_MAX, Status};
-use crate::time::Clock;
+use crate::node::cluster_clock::ClusterClock;
 
 /// The result of one request.
 pub(super) struct Attempt {
@@ -57,8 +57,14 @@ impl Clients {
     }
 
     /// Posts `body`, with `id` as its key against duplicates.
-    pub async fn post(&self, destination: &Destination, id: &str, body: Bytes, clock: Clock) -> Attempt {
-        let timestamp = (clock.now().wall_ms / 1_000).to_string();
+    pub async fn post(
+        &self,
+        destination: &Destination,
+        id: &str,
+        body: Bytes,
+        clock: &ClusterClock,
+    ) -> Attempt {
+        let timestamp = (clock.wall_ms() / 1_000).to_string();
         let signature = sign(&destination.secrets, id, &timestamp, &body);
         let client = if is_local(&destination.url) { &self.local } else { &self.remote };
         let mut request =
@@ -108,10 +114,14 @@ fn sign(secrets: &[Vec<u8>], id: &str, timestamp: &str, body: &[u8]) -> String {
     secrets.iter().map(signature).collect::<Vec<_>>().join(" ")
 }
 
-async fn read(mut response: Response, destination: &Destination, clock: Clock) -> reqwest::Result<Attempt> {
+async fn read(
+    mut response: Response,
+    destination: &Destination,
+    clock: &ClusterClock,
+) -> reqwest::Result<Attempt> {
     let code = response.status();
     let asked = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
-    let retry_after_ms = asked.and_then(|value| retry_after_ms(value, clock.now().wall_ms)).unwrap_or(0);
+    let retry_after_ms = asked.and_then(|value| retry_after_ms(value, clock.wall_ms())).unwrap_or(0);
     let condition = match code.as_u16() {
         410 => Condition::Gone,
         429 | 502..=504 => Condition::Overloaded(retry_after_ms),

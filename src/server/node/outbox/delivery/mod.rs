@@ -169,6 +169,7 @@ impl Deliveries {
             // A rollback of the state restores entries without reporting them.
             let (forks, state) = (sender.replica.forks(), sender.replica.read_state());
             if !state.applied.is_rolling_back && listed_forks.replace(forks) != Some(forks) {
+                schedule.end_pauses();
                 outbox::lanes(&*state.view)?
                     .into_iter()
                     .for_each(|(lane, due_ms)| schedule.add(lane, due_ms));

@@ -56,6 +56,11 @@ impl Schedule {
         self.plan(&lane, due_ms);
     }
 
+    /// Ends the pauses and horizons of all lanes, because the time may have gone back.
+    pub fn end_pauses(&mut self) {
+        self.lanes.values_mut().for_each(|state| (state.resume_ms, state.horizon_ms) = (0, 0));
+    }
+
     /// Notes the hops of the entries that were just added to a lane.
     pub fn note_hops(&mut self, lane: &Lane, hops: u32) {
         if let (Lane::Machine(_), Some(state)) = (lane, self.lanes.get_mut(lane)) {

@@ -53,7 +53,8 @@ impl Deliveries {
         let id = webhook_id(sender, &entry);
         // Boxed, so that the futures of waiting webhooks stay small.
         let attempt =
-            Box::pin(clients.post(&destination, &id, entry.payload.clone(), self.context.clock)).await;
+            Box::pin(clients.post(&destination, &id, entry.payload.clone(), &self.context.cluster_clock))
+                .await;
         permit.finish(&destination, attempt.condition, &attempt.reason);
         if !matches!(attempt.reach, Reach::Ended { .. }) && gate.take_warning() {
             let (machine, reason) = (&sender.record.name, &attempt.reason);

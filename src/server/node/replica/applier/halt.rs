@@ -43,7 +43,7 @@ impl Applier {
             GroupId::CATALOG => Ok(()),
             _ => context.state.note_halted(group, &note.encode()),
         };
-        replica.halt(&note.why, HaltEnd::Snapshot);
+        replica.halt(&note.why, note.end());
         recorded?;
         for committed in self.stalled.drain(..) {
             self.passed_over = committed.entry.index;
@@ -227,6 +227,8 @@ impl Applier {
         }
         let runs = self.rebuild_instance(replica, context);
         replica.calls.skip_to(snapshot.index);
+        // The snapshot may include a rewind.
+        replica.note_step(&self.applied_state, snapshot.term, &context.clock);
         self.publish_at(replica, snapshot.term, false, Written::Everything, context);
         if runs {
             replica.serve_again();

@@ -202,7 +202,7 @@ impl<'a> QueryRun<'a> {
         };
         let cost = Cost { time_ns: context.clock.elapsed_ns() - begun_ns, fuel: last_query_fuel() };
         let call = EndedCall { module: applied.module, kind, bytes: request, result, cost };
-        let time_ms = || context.clock.now().wall_ms;
+        let time_ms = || context.cluster_clock.wall_ms();
         if !applied.module.is_some_and(is_known_kv) {
             replica.calls.figures.count(&call, true, time_ms, context);
         }

@@ -78,7 +78,7 @@ impl RehearsalJob {
         let change = &self.candidate.change;
         self.report.data_losses = change.search(&*present.view, &|| self.is_stopped())?;
         self.report.data_losses.extend(change.index_obstacle().map(str::to_owned));
-        let time_ms = self.context.clock.now().wall_ms;
+        let time_ms = self.context.cluster_clock.wall_ms();
         let (migration, comparison) = self.candidate.upgrade(present, time_ms)?;
         self.report.migration = Some(migration);
         let Some(comparison) = comparison else { return Ok(None) };

@@ -1,0 +1,114 @@
+//! Asks all other nodes for their vitals, and derives the cluster's time from the answers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::{ROUND, Supervision};
+use crate::catalog::Catalog;
+use crate::error::Error;
+use crate::id::{ClusterVersion, NodeId};
+use crate::net::PeerCounters;
+use crate::node::cluster_clock::offset_ms;
+use crate::node::rpc::{NodeVitals, RpcMethod, RpcResult};
+use crate::node::vitals::Probe;
+
+/// A later answer says too little about the other clock.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The pause between two rounds while a start waits for the cluster's time.
+const START_ROUND: Duration = Duration::from_millis(20);
+
+fn voters_of(catalog: &Catalog) -> Vec<NodeId> {
+    catalog.nodes.values().filter(|node| node.voter).map(|node| node.node()).collect()
+}
+
+impl Supervision {
+    /// The answer to another node's probe.
+    pub fn vitals_here(&self) -> NodeVitals {
+        let (context, speed) = (&self.context, self.context.log.disk_speed());
+        NodeVitals {
+            wall_ms: context.clock.now().wall_ms,
+            cluster_ms: context.cluster_clock.now().wall_ms,
+            sync_ms: speed.last_ms.max(speed.pending_ms),
+            is_slow: context.vitals.is_slow(),
+            unresponsive: context.vitals.unresponsive().into_iter().map(|node| node.0).collect(),
+        }
+    }
+
+    /// Sets the voters for the time in which the catalog is replayed. An early state has only the founder.
+    pub fn expect_voters(&self, foreseen: &Catalog) {
+        *self.first_voters.lock() = Some(voters_of(foreseen));
+    }
+
+    /// Waits until this node knows the cluster's time. The catalog must have caught up.
+    pub async fn learn_time(&self) {
+        *self.first_voters.lock() = None;
+        while !self.context.cluster_clock.is_known() {
+            self.probe_all().await;
+            if !self.context.cluster_clock.is_known() {
+                tokio::time::sleep(START_ROUND).await;
+            }
+        }
+    }
+
+    /// Runs until it is dropped.
+    pub async fn keep_probing(self: Arc<Self>) {
+        loop {
+            tokio::join!(self.probe_all(), tokio::time::sleep(ROUND));
+        }
+    }
+
+    async fn probe_all(&self) {
+        let context = &self.context;
+        let first_voters = self.first_voters.lock().clone();
+        let voters = first_voters.unwrap_or_else(|| {
+            // The founder of a cluster is not in the catalog yet.
+            Some(voters_of(&self.catalog.load())).filter(|voters| !voters.is_empty()).unwrap_or(vec![self.id])
+        });
+        let peers = context.net.as_ref().map(|net| net.counters().peers).unwrap_or_default();
+        let sent_ms = self.now_ms();
+        let probes =
+            join_all(peers.iter().map(|peer| async { (peer.node, self.probe(peer, sent_ms).await) })).await;
+        let own_ms = offset_ms(context.clock.now());
+        let (mut offsets_ms, mut relayed_ms) =
+            (Vec::from_iter(voters.contains(&self.id).then_some(own_ms)), None);
+        for (node, probe) in &probes {
+            let Probe::Answered(vitals, took_ms) = probe else { continue };
+            // The other node read its clock at some time between the request and the response.
+            let offset = |time_ms: u64| {
+                let latest_ms = time_ms as i64 - sent_ms as i64;
+                (time_ms > 0).then(|| own_ms.clamp(latest_ms - *took_ms as i64, latest_ms))
+            };
+            // A node of an earlier release does not tell its time, and does not dispute this one's.
+            offsets_ms.extend(voters.contains(node).then(|| offset(vitals.wall_ms).unwrap_or(own_ms)));
+            relayed_ms = relayed_ms.or(offset(vitals.cluster_ms));
+        }
+        match voters[..] {
+            [] => {}
+            [only] if only == self.id => context.cluster_clock.set_alone(),
+            _ => context.cluster_clock.update(offsets_ms, voters.len(), relayed_ms),
+        }
+        context.vitals.record(probes);
+    }
+
+    async fn probe(&self, peer: &PeerCounters, sent_ms: u64) -> Probe {
+        if !peer.connected || peer.silent {
+            return Probe::Unsent;
+        }
+        if peer.newest_version < ClusterVersion::AGREED_TIME {
+            return Probe::Answered(NodeVitals::default(), 0);
+        }
+        let answer = self.router.ask(peer.node, RpcMethod::Vitals(()), PROBE_TIMEOUT).await;
+        let took_ms = self.now_ms() - sent_ms;
+        match answer {
+            // This process may have been stopped, together with its timeouts.
+            Ok(RpcResult::Vitals(vitals)) if Duration::from_millis(took_ms) <= PROBE_TIMEOUT => {
+                Probe::Answered(vitals, took_ms)
+            }
+            Err(Error::NotLeader { .. }) => Probe::Unsent,
+            _ => Probe::TimedOut,
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Finds the replicas with watches or live queries that no longer follow their leaders.
+//!
+//! Must not wake an idle group while all its nodes answer. If one does not, the leader that a sleeping
+//! replica knows may have been replaced, so only a read index shows that it is current.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::{ROUND, Supervision};
+use crate::id::{GroupId, NodeId};
+use crate::node::replica::Replica;
+
+/// Streams end when their replica has been in doubt for this long, which is more than an election takes.
+const DOUBT_MS_MAX: u64 = 3_500;
+
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A read index is asked for no more often.
+const CONFIRMED_MS: u64 = 2_000;
+
+/// The result of the last check of a replica.
+#[derive(Clone, Copy)]
+enum Contact {
+    ConfirmedAt(u64),
+    DoubtedSince(u64),
+}
+
+impl Supervision {
+    /// Runs until it is dropped.
+    pub async fn guard_streams(self: Arc<Self>) {
+        let mut contacts = HashMap::new();
+        loop {
+            let (doubtful, last) = (self.doubtful_replicas(&contacts), &contacts);
+            let checks =
+                doubtful.iter().map(|replica| self.check_contact(replica, last.get(&replica.group).copied()));
+            let (checked, ()) = tokio::join!(join_all(checks), tokio::time::sleep(ROUND));
+            contacts = doubtful.iter().map(|replica| replica.group).zip(checked).collect();
+        }
+    }
+
+    /// The replicas that need a check. Forgets those without streams.
+    fn doubtful_replicas(&self, contacts: &HashMap<GroupId, Contact>) -> Vec<Arc<Replica>> {
+        let (unresponsive, mut doubtful): (Vec<NodeId>, _) = (self.context.vitals.unresponsive(), Vec::new());
+        self.context.streamed.lock().retain(|group| {
+            let Some(machine) = self.registry.by_group(*group) else { return false };
+            let Ok(open) = &machine.open else { return false };
+            let is_doubted = matches!(contacts.get(group), Some(Contact::DoubtedSince(_)));
+            let is_calm = open.replica.role().is_some_and(|role| role.leader.is_some())
+                && !machine.record.replicas.iter().any(|replica| unresponsive.contains(&replica.node()))
+                && !self.context.vitals.is_slow();
+            if is_doubted || !is_calm {
+                doubtful.push(open.replica.clone());
+            }
+            is_doubted || open.watches.used() > 0
+        });
+        doubtful
+    }
+
+    async fn check_contact(&self, replica: &Replica, last: Option<Contact>) -> Contact {
+        let (group, begun_ms) = (replica.group, self.now_ms());
+        let yields = self.router.yields(group);
+        let since_ms = match last {
+            Some(last @ Contact::ConfirmedAt(at_ms)) if !yields && begun_ms < at_ms + CONFIRMED_MS => {
+                return last;
+            }
+            Some(Contact::DoubtedSince(since_ms)) => since_ms,
+            _ => begun_ms,
+        };
+        let read = tokio::time::timeout(READ_TIMEOUT, self.router.read_point(group, false));
+        if !yields && matches!(read.await, Ok(Ok(_))) {
+            replica.set_cut_off(false);
+            return Contact::ConfirmedAt(begun_ms);
+        }
+        // One check is too few: this process may have been stopped during it.
+        if yields || since_ms < begun_ms && self.now_ms() >= since_ms + DOUBT_MS_MAX {
+            self.context.streamed.lock().insert(group);
+            replica.set_cut_off(true);
+        }
+        Contact::DoubtedSince(since_ms)
+    }
+}
