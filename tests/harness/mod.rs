@@ -9,6 +9,7 @@
 
 pub mod cluster;
 pub mod compiler;
+pub mod damage;
 pub mod etcd;
 pub mod in_process;
 pub mod process;

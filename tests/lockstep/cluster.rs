@@ -19,7 +19,7 @@ use statehouse::kv::messages::RangeRequest;
 use statehouse::node::types::Consistency;
 use tempfile::TempDir;
 
-use super::clocks::Clocks;
+use super::hardware::Hardware;
 use super::links::Links;
 use crate::harness::cluster::start_all;
 use crate::harness::process::{Node, directory, program};
@@ -45,8 +45,8 @@ static CLUSTERS: AtomicUsize = AtomicUsize::new(0);
 pub struct Cluster {
     members: Vec<Member>,
     pub links: Links,
-    /// None: all nodes use the computer's clock.
-    clocks: Option<Clocks>,
+    /// None: all nodes use the computer's clock and disk.
+    hardware: Option<Hardware>,
     /// Kept on disk if the test fails, to find the cause.
     directory: Option<TempDir>,
 }
@@ -72,12 +72,12 @@ impl Cluster {
     /// Starts a cluster whose clocks are shifted by `shifts_s` seconds.
     pub async fn start_with_clocks(shifts_s: [i64; NODES]) -> Cluster {
         let directory = directory();
-        let clocks = Clocks::shifted(directory.path(), shifts_s.into());
-        Cluster::start_in(directory, Some(clocks)).await
+        let hardware = Hardware::shifted(directory.path(), shifts_s.into());
+        Cluster::start_in(directory, Some(hardware)).await
     }
 
-    async fn start_in(directory: TempDir, clocks: Option<Clocks>) -> Cluster {
-        let mut cluster = Cluster::new(directory, NODES, clocks).await;
+    async fn start_in(directory: TempDir, hardware: Option<Hardware>) -> Cluster {
+        let mut cluster = Cluster::new(directory, NODES, hardware).await;
         for node in 0..NODES {
             cluster.begin(&[node]);
         }
@@ -86,7 +86,7 @@ impl Cluster {
     }
 
     /// Prepares the addresses and links of up to ten nodes, and starts none.
-    pub async fn new(directory: TempDir, nodes: usize, clocks: Option<Clocks>) -> Cluster {
+    pub async fn new(directory: TempDir, nodes: usize, hardware: Option<Hardware>) -> Cluster {
         let cluster = CLUSTERS.fetch_add(1, Ordering::Relaxed);
         let id = std::process::id() as usize;
         let host = |node| format!("127.{}.{}.{}", 1 + id / 250 % 250, 1 + id % 250, 1 + cluster * 20 + node);
@@ -106,7 +106,7 @@ impl Cluster {
             let advertised = format!("{}:{PEER_PORT}", member.advertised);
             links.open(node, &advertised, listens).await.expect("no other program uses the address");
         }
-        Cluster { members, links, clocks, directory: Some(directory) }
+        Cluster { members, links, hardware, directory: Some(directory) }
     }
 
     /// Takes effect at the node's next start.
@@ -114,9 +114,8 @@ impl Cluster {
         self.members[node].zone = Some(zone);
     }
 
-    /// Takes effect at the node's next start.
-    pub fn shift_clock(&mut self, node: usize, shift_s: i64) {
-        self.clocks.as_mut().expect("the cluster has clocks of its own").shifts_s[node] = shift_s;
+    pub fn hardware(&self) -> &Hardware {
+        self.hardware.as_ref().expect("the cluster has clocks and disks of its own")
     }
 
     /// Waits until all nodes are members, and creates the machine.
@@ -181,8 +180,8 @@ impl Cluster {
     /// Adds the arguments with which a node serves to `command`.
     pub fn serve(&self, node: usize, command: &mut Command) {
         let member = &self.members[node];
-        if let Some(clocks) = &self.clocks {
-            clocks.show(node, command);
+        if let Some(hardware) = &self.hardware {
+            hardware.show(node, command);
         }
         command.args(["serve", "--json", "--name", &member.name, "--advertise", &member.advertised]);
         command.args(["--client", &self.address(node)]);

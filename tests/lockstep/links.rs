@@ -9,12 +9,14 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
+
+use crate::harness::random::Random;
 
 /// How a link is cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +33,8 @@ struct State {
     silent: BTreeSet<(usize, usize)>,
     /// Connections between the nodes of a pair break, whichever node opened them.
     broken: BTreeSet<(usize, usize)>,
+    /// Packets from and to this node are lost, so that TCP has to repeat them.
+    lossy: Option<usize>,
 }
 
 impl State {
@@ -84,6 +88,11 @@ impl Links {
         });
     }
 
+    /// Loses one in five of the packets from and to a node.
+    pub fn lose_packets(&self, node: usize) {
+        self.state.send_modify(|state| state.lossy = Some(node));
+    }
+
     /// Repairs all links.
     pub fn heal(&self) {
         self.state.send_replace(State::default());
@@ -120,11 +129,17 @@ async fn one_way(
     way: (usize, usize),
     mut state: watch::Receiver<State>,
 ) {
-    let mut buffer = vec![0; 64 << 10];
+    let (mut buffer, mut random) = (vec![0; 64 << 10], Random::new((10 * way.0 + way.1) as u64));
     loop {
         let Ok(bytes @ 1..) = read.read(&mut buffer).await else { return };
         if state.wait_for(|state| !state.silent.contains(&way)).await.is_err() {
             return;
+        }
+        let (is_lossy, mut timeout_ms) =
+            (state.borrow().lossy.is_some_and(|node| [way.0, way.1].contains(&node)), 200);
+        while is_lossy && timeout_ms <= 1_600 && random.below(5) == 0 {
+            tokio::time::sleep(Duration::from_millis(timeout_ms)).await;
+            timeout_ms *= 2;
         }
         if write.write_all(&buffer[..bytes]).await.is_err() {
             return;

@@ -12,9 +12,9 @@
 #![cfg(target_os = "linux")]
 
 mod broken_link;
-mod clocks;
 mod cluster;
 mod faults;
+mod hardware;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod history;

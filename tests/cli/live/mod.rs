@@ -1,6 +1,7 @@
 //! Live queries: shared runs, positions, limits, and each kind of machine.
 
 mod clients;
+mod freshness;
 mod histories;
 mod stream;
 

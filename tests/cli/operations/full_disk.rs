@@ -121,3 +121,18 @@ fn on_a_full_disk_timers_wait_and_a_machine_can_be_rolled_back() {
     WAIT.until("the outbox drains", || node.run(["outbox", "list", "timed", "--json"]).json()["bytes"] == 0);
     assert_eq!(node.run(["query", "timed", "count"]).ok(), "1");
 }
+
+#[test]
+#[ignore = "mounts a file system: make test-disks"]
+fn deleting_rows_frees_the_full_disk_of_a_typed_machine() {
+    let root = directory();
+    let _disk = SmallDisk::mount(root.path(), "512m");
+    let node = start(root.path(), "a", &["--bootstrap"]).with_machine("shop", &component("lots"));
+    aging::import_lots(&node, 0..6_000).unwrap();
+    node.stop();
+    occupy(&root.path().join("other"), 120 << 20);
+    let node = start(root.path(), "a", &[]);
+    assert!(aging::import_lots(&node, 0..1).unwrap_err().contains("statehouse table delete"));
+    aging::delete_lots(&node, 0..6_000);
+    WAIT.until("rows are accepted", || aging::import_lots(&node, 0..1).is_ok());
+}

@@ -2,10 +2,12 @@
 //! checks.
 
 mod addresses;
+mod aging;
 mod archive;
 mod backups;
 mod cuts;
 mod damaged_backups;
+mod damaged_disks;
 mod forwarding;
 mod full_disk;
 mod health;

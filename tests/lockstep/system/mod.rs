@@ -13,17 +13,21 @@
 //!
 //! # Layout
 //! - `customers` send commands, `provider` receives webhooks, and `operator` runs the command line
-//! - `outages`, `membership`, `remedies` and `tables` have the steps
+//! - `outages`, `bad_nodes`, `membership`, `remedies` and `tables` have the steps
+//! - `trial` checks during a fault that `doctor` tells the truth, and `service` that all clients go on
 //! - `audit` compares the machines' books with the records of the customers and the provider
 
 mod audit;
+mod bad_nodes;
 mod customers;
 mod membership;
 mod operator;
 mod outages;
 mod provider;
 mod remedies;
+mod service;
 mod tables;
+mod trial;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -36,8 +40,8 @@ use self::audit::Books;
 use self::customers::Customers;
 use self::operator::Operator;
 use self::provider::Provider;
-use crate::clocks::Clocks;
 use crate::cluster::Cluster;
+use crate::hardware::Hardware;
 use crate::harness::process::{component, directory, write_file};
 use crate::harness::random::Random;
 use crate::harness::wait::Wait;
@@ -61,6 +65,18 @@ const STEPS: &[Step] = &[
     ("restore a machine", remedies::restore_machine),
     ("restore a backup", remedies::restore_backup),
     ("restore an archive", remedies::restore_archive),
+    ("bad node: stalled disk", bad_nodes::stall_disk),
+    ("bad node: slow disk", bad_nodes::slow_disk),
+    ("bad node: all disks slow", bad_nodes::slow_all_disks),
+    ("bad node: I/O errors", bad_nodes::fail_syncs),
+    ("bad node: flipped bits", bad_nodes::flip_bits),
+    ("bad node: stale copy", bad_nodes::start_stale_copy),
+    ("bad node: wrong clock", bad_nodes::wrong_clock),
+    ("bad node: all clocks step", bad_nodes::step_all_clocks),
+    ("bad node: one link cut", bad_nodes::cut_one_link),
+    ("bad node: one-way cut", bad_nodes::cut_one_way),
+    ("bad node: lost packets", bad_nodes::lose_packets),
+    ("bad node: frozen", bad_nodes::freeze_leader),
 ];
 
 /// The seed of `make test`. It found an archive that ended where a former leader had applied the log.
@@ -90,6 +106,10 @@ impl Counts {
     fn add(&self, event: &str, count: i64) {
         *self.0.lock().entry(event.into()).or_default() += count;
     }
+
+    fn raise(&self, event: &str, to: i64) {
+        self.0.lock().entry(event.into()).and_modify(|most| *most = to.max(*most)).or_insert(to);
+    }
 }
 
 struct System {
@@ -105,6 +125,8 @@ struct System {
     random: Random,
     counts: Counts,
     directory: PathBuf,
+    /// The name of the present step.
+    step: &'static str,
 }
 
 impl System {
@@ -113,7 +135,7 @@ impl System {
         let directory = temporary.path().to_owned();
         let shifts_s = (0..NODES_MAX).map(|_| outages::clock_shift_s(&mut random)).collect();
         let mut cluster =
-            Cluster::new(temporary, NODES_MAX, Some(Clocks::shifted(&directory, shifts_s))).await;
+            Cluster::new(temporary, NODES_MAX, Some(Hardware::shifted(&directory, shifts_s))).await;
         (0..NODES_MAX).for_each(|node| cluster.set_zone(node, format!("zone-{}", node % ZONES)));
         (0..ZONES).for_each(|node| cluster.begin(&[node]));
         let addresses = (0..NODES_MAX).map(|node| cluster.http_address(node)).collect();
@@ -127,6 +149,7 @@ impl System {
             random,
             counts,
             directory,
+            step: "",
         };
         system.avoid(&[]);
         system.deploy();
@@ -171,6 +194,7 @@ impl System {
 
     fn take(&mut self, (name, action): Step) {
         self.operator.note(&format!("step: {name}"));
+        self.step = name;
         action(self);
         self.customers.wait_for_orders(2);
         outages::repair(self);

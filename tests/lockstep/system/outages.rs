@@ -55,7 +55,7 @@ pub fn partition(system: &mut System) {
 pub fn set_clock(system: &mut System) {
     let node = victim(system);
     system.cluster.stop(node);
-    system.cluster.shift_clock(node, clock_shift_s(&mut system.random));
+    system.cluster.hardware().set_clock(node, clock_shift_s(&mut system.random));
 }
 
 /// Begins an outage in one of three cases, so that the next commands of a step meet it.

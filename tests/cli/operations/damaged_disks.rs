@@ -1,0 +1,171 @@
+//! Flipped bits in a data directory. `tests/lockstep/system` has them under traffic.
+
+use super::*;
+use crate::faults::value;
+use crate::harness::cluster::{self, ThreeNodes, lead, ports};
+use crate::harness::damage::{files_with, flip_bit};
+use crate::harness::process::{assert_has, write_file};
+
+/// Three nodes whose logs are too short to rebuild a state.
+fn with_short_logs() -> ThreeNodes {
+    let ports = [ports(), ports(), ports()];
+    ThreeNodes::start_with(move |root, number| {
+        let settings = "[storage]\nlog_keep_entries = 0\nresident_snapshot_entries = 10\n";
+        let mut command = cluster::serve(root, number, &ports);
+        command.args(["--config", &write_file(root, &format!("{number}.toml"), settings)]);
+        command
+    })
+}
+
+fn fill(node: &Node) {
+    for number in 0..8 {
+        run_with(&mut node.command(["kv", "put", &format!("k{number}"), "-"]), &value(number)).ok();
+    }
+}
+
+fn assert_whole(node: &Node) {
+    (0..8).for_each(|number| assert!(node.run(["kv", "get", &format!("k{number}")]).stdout == value(number)));
+}
+
+fn wait_healed(node: &Node, machine: &str, data: &Path) {
+    WAIT.until("the node is healed", || {
+        node.run(["machine", "verify", machine]).code == 0
+            && node.run(["doctor"]).code == 0
+            && !data.join("state.damaged-1").exists()
+    });
+}
+
+fn wait_for_doctor(node: &Node, parts: &[&str]) {
+    WAIT.until_ok("doctor fails, and names the damage", || {
+        let done = node.run(["doctor", "--json"]);
+        if done.code == 1 && parts.iter().all(|part| done.text().contains(part)) {
+            Ok(())
+        } else {
+            Err(format!("{}{}", done.text(), done.stderr))
+        }
+    });
+}
+
+#[test]
+fn verify_finds_damage_and_the_node_heals_once_the_others_can_spare_it() {
+    let mut three = with_short_logs();
+    let data = three.directory.path().join("n0");
+    three.create("kv", "builtin:kv");
+    fill(three.node(0));
+    three.take(0).stop();
+    three.restart(0);
+    lead(three.node(0), "kv", "n0");
+    three.take(2).stop();
+    let file = files_with(&data.join("state"), "sst").remove(0);
+    flip_bit(&file, 50);
+    let (verified, file) = (three.node(1).run(["machine", "verify", "kv"]), file.to_str().unwrap());
+    assert_has(verified.text(), &["its state is damaged", file]);
+    wait_for_doctor(three.node(1), &[file, "once the other nodes can do without it"]);
+    three.node(1).run(["kv", "put", "meanwhile", "1"]).ok();
+
+    three.restart(2);
+    wait_healed(three.node(1), "kv", &data);
+    lead(three.node(0), "kv", "n0");
+    assert_whole(three.node(0));
+    assert_eq!(three.node(0).run(["kv", "get", "meanwhile"]).ok(), "1");
+    assert_has(&three.take(0).stop(), &["starting again", "a damaged replica is healed"]);
+}
+
+/// Only the damaged node has the last entries, so it must lead before it can be healed. As the founder, it
+/// knows the others only from its catalog.
+#[test]
+fn a_node_that_has_lost_its_whole_state_keeps_its_votes_and_its_acknowledged_entries() {
+    let mut three = with_short_logs();
+    let data = three.directory.path().join("n0");
+    three.create("kv", "builtin:kv");
+    fill(three.node(0));
+    three.take(0).stop();
+    three.restart(0);
+    three.node(0).run(["machine", "verify", "kv"]).ok();
+    three.take(1).stop();
+    three.node(0).run(["kv", "put", "last", "1"]).ok();
+    three.node(0).run(["module", "push", &component("notes")]).ok();
+    [0, 2].into_iter().for_each(|number| three.kill(number));
+    files_with(&data.join("state"), "sst").iter().for_each(|file| flip_bit(file, 0));
+
+    three.restart_all(0..2);
+    WAIT.until("two nodes serve the last write", || three.node(0).run(["kv", "get", "last"]).code == 0);
+    three.restart(2);
+    wait_healed(three.node(1), "kv", &data);
+    assert_whole(three.node(0));
+    assert_has(three.node(0).run(["module", "list"]).ok(), &["notes"]);
+}
+
+#[test]
+fn a_resident_machine_replaces_its_damaged_snapshot() {
+    let three = with_short_logs();
+    let data = three.directory.path().join("n0");
+    three.create("sum", &component("counter"));
+    (0..12).for_each(|_| _ = three.node(0).run(["apply", "sum", "1"]).ok());
+    let snapshots = || files(&path(&data, "snapshots"));
+    WAIT.until("verify finds a damaged snapshot", || {
+        snapshots()
+            .iter()
+            .filter(|file| file.ends_with(".snap"))
+            .for_each(|file| flip_bit(Path::new(file), 90));
+        three.node(1).run(["machine", "verify", "sum"]).text().contains("is damaged")
+    });
+    wait_healed(three.node(1), "sum", &data);
+    assert_eq!(three.node(0).run(["query", "sum", ""]).ok(), "12");
+}
+
+#[test]
+fn a_single_node_finds_damage_by_itself_keeps_the_last_copy_and_names_the_way_back() {
+    let (root, client) = (directory(), ports().client.to_string());
+    let (data, location) = (root.path().join("a"), path(root.path(), "backups"));
+    let start = || start(root.path(), "a", &["--bootstrap", "--client", &client]);
+    let node = start().with_machine("other", "builtin:kv");
+    fill(&node);
+    node.run(["backup", &location]).ok();
+    node.run(["kv", "--machine", "other", "put", "later", "1"]).ok();
+    node.stop();
+    let file = files_with(&data.join("state"), "sst").remove(0);
+    flip_bit(&file, 50);
+
+    let advice = [file.to_str().unwrap(), "machine delete NAME", "restore LOCATION --machine NAME"];
+    let node = start();
+    wait_for_doctor(&node, &advice);
+    node.kill();
+    let node = start();
+    wait_for_doctor(&node, &advice);
+    node.run(["kv", "get", "k0"]).failed(1, &advice);
+    node.run(["backup", &location, "--timeout", "3"]).failed(1, &["damaged"]);
+    assert_eq!(node.run(["kv", "--machine", "other", "get", "later"]).ok(), "1");
+    assert!(data.join("state.damaged-1").join(file.file_name().unwrap()).exists());
+
+    node.run(["machine", "delete", "kv"]).ok();
+    node.run(["restore", &location, "--machine", "kv"]).ok();
+    assert_whole(&node);
+    wait_healed(&node, "kv", &data);
+}
+
+#[test]
+fn a_single_node_with_a_damaged_catalog_changes_nothing_and_names_the_way_back() {
+    let root = directory();
+    start(root.path(), "a", &["--bootstrap"]).stop();
+    let tables = files_with(&root.path().join("a/state"), "sst");
+    tables.iter().for_each(|file| flip_bit(file, 0));
+    for _ in 0..2 {
+        run_with(&mut serve(root.path(), "a", &[]), b"").failed(1, &[".sst", "restore LOCATION --data-dir"]);
+    }
+    assert!(tables.iter().all(|file| file.exists()));
+}
+
+#[test]
+fn a_push_heals_the_damaged_module_of_a_single_node() {
+    let root = directory();
+    let node = with_counter(root.path(), "a", &[]);
+    node.run(["apply", "sum", "5"]).ok();
+    node.stop();
+    files_with(&root.path().join("a/modules"), "wasm").iter().for_each(|file| flip_bit(file, 50));
+    let node = start(root.path(), "a", &[]);
+    wait_for_doctor(&node, &[".wasm is damaged", "Push the module again"]);
+    node.run(["module", "push", &component("counter")]).ok();
+    wait_healed(&node, "sum", root.path());
+    assert_eq!(node.run(["query", "sum", ""]).ok(), "5");
+}

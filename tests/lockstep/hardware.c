@@ -1,0 +1,60 @@
+/* Gives a process a wrong clock or a bad disk, when it is loaded before the C library (LD_PRELOAD). The test changes
+ * the file HARDWARE_FILE while the process runs. The monotonic clock is not shifted. */
+#define _GNU_SOURCE
+#include <errno.h>
+#include <fcntl.h>
+#include <stdint.h>
+#include <stdlib.h>
+#include <sys/mman.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+
+struct hardware {
+    int64_t shift_s;
+    /* A sync takes this long. If it is negative, a sync fails. */
+    int64_t sync_ms;
+};
+
+static const struct hardware sound;
+static const volatile struct hardware *present = &sound;
+
+__attribute__((constructor)) static void map_file(void)
+{
+    const char *path = getenv("HARDWARE_FILE");
+    if (path == NULL)
+        return;
+    int file = open(path, O_RDONLY);
+    present = mmap(NULL, sizeof sound, PROT_READ, MAP_SHARED, file, 0);
+    if (present == MAP_FAILED)
+        abort();
+    close(file);
+}
+
+int clock_gettime(clockid_t clock, struct timespec *now)
+{
+    long failed = syscall(SYS_clock_gettime, clock, now);
+    if (failed == 0 && clock == CLOCK_REALTIME)
+        now->tv_sec += present->shift_s;
+    return (int)failed;
+}
+
+static int sync_by(long call, int file)
+{
+    for (int64_t waited_ms = 0; waited_ms < present->sync_ms; waited_ms += 20)
+        usleep(20 * 1000);
+    if (present->sync_ms >= 0)
+        return (int)syscall(call, file);
+    errno = EIO;
+    return -1;
+}
+
+int fsync(int file)
+{
+    return sync_by(SYS_fsync, file);
+}
+
+int fdatasync(int file)
+{
+    return sync_by(SYS_fdatasync, file);
+}

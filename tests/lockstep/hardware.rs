@@ -1,0 +1,70 @@
+//! Wrong clocks and bad disks, by a library that is loaded before the C library (`LD_PRELOAD`). The program
+//! under test is unchanged.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// How a node's syncs behave.
+#[derive(Clone, Copy)]
+pub enum Disk {
+    Sound,
+    SlowMs(i64),
+    Stalled,
+    Failing,
+}
+
+/// The clocks and disks of all nodes. A change takes effect at once.
+pub struct Hardware {
+    library: PathBuf,
+}
+
+impl Hardware {
+    /// Builds the library in `directory`, with the C compiler that RocksDB needs too.
+    pub fn shifted(directory: &Path, shifts_s: Vec<i64>) -> Hardware {
+        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lockstep/hardware.c");
+        let hardware = Hardware { library: directory.join("hardware.so") };
+        let mut cc = Command::new("cc");
+        cc.args(["-shared", "-fPIC", "-O1", "-o"]).arg(&hardware.library).arg(source);
+        assert!(cc.status().expect("a C compiler is installed").success(), "{source} does not compile");
+        for (node, shift_s) in shifts_s.into_iter().enumerate() {
+            std::fs::write(hardware.file(node), [shift_s, 0].map(i64::to_ne_bytes).concat())
+                .expect("writable");
+        }
+        hardware
+    }
+
+    /// Makes `command` use the clock and the disk of a node.
+    pub fn show(&self, node: usize, command: &mut Command) {
+        command.env("LD_PRELOAD", &self.library).env("HARDWARE_FILE", self.file(node));
+    }
+
+    pub fn set_clock(&self, node: usize, shift_s: i64) {
+        self.write(node, 0, shift_s);
+    }
+
+    pub fn step_clock(&self, node: usize, by_s: i64) {
+        let bytes = std::fs::read(self.file(node)).expect("readable");
+        self.set_clock(node, i64::from_ne_bytes(*bytes.first_chunk().expect("a number")) + by_s);
+    }
+
+    pub fn set_disk(&self, node: usize, disk: Disk) {
+        let sync_ms = match disk {
+            Disk::Sound => 0,
+            Disk::SlowMs(sync_ms) => sync_ms,
+            Disk::Stalled => i64::MAX,
+            Disk::Failing => -1,
+        };
+        self.write(node, 8, sync_ms);
+    }
+
+    fn write(&self, node: usize, offset: u64, number: i64) {
+        let file = File::options().write(true).open(self.file(node)).expect("the node has a file");
+        file.write_all_at(&number.to_ne_bytes(), offset).expect("writable");
+    }
+
+    fn file(&self, node: usize) -> PathBuf {
+        self.library.with_extension(node.to_string())
+    }
+}

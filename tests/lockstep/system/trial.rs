@@ -1,0 +1,116 @@
+//! One fault under two invariants: that of [service](super::service), and that of truth. While the fault
+//! lasts, `doctor` names its node and its cause. Afterwards it is quiet.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::operator::items;
+use super::service::{KEYS, PULSE, Witnesses};
+use super::{MACHINES, System, WAIT, outages};
+use crate::from_environment;
+use crate::harness::process::component;
+
+/// The default bound on a client's pauses. `make test` shares the computer with other tests.
+const PAUSE_SECONDS_MAX: u64 = 40;
+
+/// The checks that no other step leaves behind.
+const CHECKS: [&str; 7] = ["majority", "peers", "report", "machines", "halted", "disk_speed", "damage"];
+
+pub struct Trial<'s> {
+    pub system: &'s mut System,
+    pub witnesses: Witnesses,
+    /// The node that is to fail, and its name.
+    pub node: usize,
+    pub name: String,
+}
+
+impl Trial<'_> {
+    /// Starts the clients, and has a voter of the catalog lead it and their machines.
+    pub fn begin(system: &mut System) -> Trial<'_> {
+        let running = system.cluster.running();
+        for (machine, module) in [(PULSE, component("courier")), (KEYS, "builtin:kv".into())] {
+            let create = format!("machine create {machine} --module {module} --replicas {}", running.len());
+            system.operator.run_unless(&create, &["ALREADY_EXISTS"]);
+        }
+        let members = system.operator.run("member list");
+        let votes = |node: &usize| {
+            items(&members["members"])
+                .iter()
+                .any(|it| it["name"] == system.cluster.name(*node) && it["role"] != "learner")
+        };
+        let node = system.random.pick(&Vec::from_iter(running.iter().copied().filter(votes)));
+        let addresses = Vec::from_iter(running.iter().map(|&node| system.cluster.address(node)));
+        let bound =
+            Duration::from_secs(from_environment("SYSTEM_PAUSE_SECONDS").unwrap_or(PAUSE_SECONDS_MAX));
+        [PULSE, KEYS]
+            .iter()
+            .for_each(|machine| drop(system.operator.run(&format!("machine verify {machine}"))));
+        let (witnesses, name) = (Witnesses::start(&addresses, bound), system.cluster.name(node).to_owned());
+        system.avoid(&[node]);
+        let mut trial = Trial { system, witnesses, node, name };
+        trial.lead();
+        trial
+    }
+
+    /// Makes the node the leader.
+    pub fn lead(&mut self) {
+        for group in [String::new(), format!("--machine {PULSE}"), format!("--machine {KEYS}")] {
+            self.system.operator.run(&format!("member transfer-leader {group} --to {}", self.name));
+        }
+        self.witnesses.wait_for_progress();
+    }
+
+    /// The other running nodes.
+    pub fn others(&self) -> Vec<usize> {
+        self.system.cluster.running().into_iter().filter(|&other| other != self.node).collect()
+    }
+
+    /// Whether the node leads the clients' typed machine.
+    pub fn leads(&mut self) -> bool {
+        let shown = self.system.operator.run(&format!("machine show {PULSE}"));
+        items(&shown["replica_logs"]).iter().any(|log| log["name"] == self.name && log["role"] == "leader")
+    }
+
+    /// Waits until `doctor` names the node in a problem of `check` with these words. All clients must then be
+    /// served.
+    pub fn expect(&mut self, check: &str, words: &str) {
+        let name = self.name.clone();
+        let names_it = |problem: &Value| {
+            let text = problem.to_string();
+            problem["check"] == check && text.contains(&name) && text.contains(words)
+        };
+        self.consult(&format!("doctor says {words:?} of {name}"), |problems| problems.iter().any(names_it));
+        self.witnesses.wait_for_progress();
+        self.system.customers.wait_for_orders(2);
+    }
+
+    /// Waits until the problems of `doctor` fulfil a condition.
+    pub fn consult(&mut self, goal: &str, holds: impl Fn(&[Value]) -> bool) {
+        WAIT.until_ok(goal, || {
+            self.witnesses.longest_pauses();
+            let done = self.system.operator.attempt("doctor");
+            let report: Value = serde_json::from_slice(&done.stdout).map_err(|_| done.stderr.clone())?;
+            if holds(items(&report["problems"])) { Ok(()) } else { Err(report["problems"].to_string()) }
+        });
+    }
+
+    /// Starts stopped nodes and heals the links. Then all replicas must be intact, and `doctor` quiet.
+    pub fn end(mut self) {
+        outages::repair(self.system);
+        for machine in MACHINES.into_iter().chain([PULSE, KEYS]) {
+            self.system.operator.run(&format!("machine verify {machine}"));
+        }
+        let is_left = |problem: &Value| CHECKS.iter().any(|check| problem["check"] == *check);
+        self.consult("doctor is quiet", |problems| !problems.iter().any(is_left));
+        self.witnesses.wait_for_progress();
+        for (kind, pause) in self.witnesses.longest_pauses() {
+            let event = format!("longest pause in ms: {}: {kind}", self.system.step);
+            self.system.counts.raise(&event, pause.as_millis() as i64);
+        }
+        drop(self.witnesses);
+        for machine in [PULSE, KEYS] {
+            self.system.operator.run_unless(&format!("machine delete {machine}"), &["NOT_FOUND"]);
+        }
+    }
+}
