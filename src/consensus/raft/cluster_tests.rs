@@ -24,6 +24,7 @@ mod leases;
 mod membership;
 mod parking;
 mod sleep;
+mod slow_disks;
 mod snapshots;
 mod thrifty;
 mod transfers;
@@ -64,6 +65,8 @@ struct Cluster {
     wanted: Vec<SnapshotWanted>,
     unwanted: Vec<(GroupId, Index)>,
     transferred: Vec<ProposalId>,
+    /// With slow disks: the nodes and numbers of the writes that the test has yet to report.
+    unsynced: Option<Vec<(u64, u64)>>,
 }
 
 impl Cluster {
@@ -112,7 +115,10 @@ impl Cluster {
         let member = self.members.get_mut(&node).unwrap();
         let mut inputs = Vec::new();
         for write in out.log {
-            inputs.push(Input::Persisted { group: G, number: write.number });
+            match &mut self.unsynced {
+                Some(unsynced) => unsynced.push((node, write.number)),
+                None => inputs.push(Input::Persisted { group: G, number: write.number }),
+            }
             member.disk.sync(write);
         }
         for job in out.apply {

@@ -49,6 +49,10 @@ pub(super) use self::snapshot::ReceivedSnapshot;
 use crate::raft::group::commit_broadcast::CommitBroadcast;
 use crate::raft::group::thrifty::Thrifty;
 
+/// A follower with more writes in progress does not answer heartbeats at once: each answer brings more
+/// entries.
+const UNSYNCED_WRITES_MAX: usize = 16;
+
 /// One Raft group on this node.
 pub(super) struct Group {
     id: GroupId,
@@ -321,6 +325,7 @@ impl Group {
         // A sole voter needs no election timeout, only heartbeats to its learners.
         let waits_for_others = !self.alone() || (self.leads() && self.has_peers());
         if waits_for_others
+            && !self.awaits_syncs(context.config.election_ticks)
             && !self.would_campaign_early(context)
             && !self.holds_back(context.config.election_ticks)
         {
@@ -470,6 +475,10 @@ impl Group {
             // A sole voter leads before its vote for itself is on disk. If it sent entries of that term and
             // then crashed, it could lead the same term again with other entries.
             after_sync.append(&mut now);
+        } else if self.staged.is_none() && self.unsynced.len() <= UNSYNCED_WRITES_MAX {
+            // These promise nothing about the log. If they waited, slow disks would depose each leader.
+            let kinds = [MessageType::MsgHeartbeatResponse, MessageType::MsgReadIndex];
+            now.extend(after_sync.extract_if(.., |message| kinds.contains(&message.get_msg_type())));
         }
         #[cfg(test)]
         {

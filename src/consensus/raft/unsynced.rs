@@ -56,6 +56,11 @@ impl<M> Unsynced<M> {
         self.writes.is_empty()
     }
 
+    /// The number of writes in progress.
+    pub(super) fn len(&self) -> usize {
+        self.writes.len()
+    }
+
     /// Frees unused memory.
     pub(super) fn shrink(&mut self) {
         self.writes.shrink_to_fit();

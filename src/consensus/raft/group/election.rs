@@ -24,13 +24,15 @@ pub(in crate::raft) struct ElectionTimeout {
     standing: (u64, u8),
     /// How often the term or the role has changed.
     changes: u64,
+    /// The ticks that the present election is given beyond its timeout.
+    extra_ticks: usize,
 }
 
 impl ElectionTimeout {
     /// The timeouts of a replica that starts in this term as a follower (role 0).
     pub(in crate::raft) fn new(seed: [u64; 3], ticks_min: usize, term: u64) -> ElectionTimeout {
         let seed = seed.into_iter().fold(0, mix);
-        ElectionTimeout { seed, ticks_min, standing: (term, 0), changes: 0 }
+        ElectionTimeout { seed, ticks_min, standing: (term, 0), changes: 0, extra_ticks: 0 }
     }
 
     /// The timeout in ticks for a replica with this term and role. Drawn again when one of them changes.
@@ -120,6 +122,21 @@ impl Group {
         #[cfg(test)]
         let stands = stands && context.config.bug != Some(Bug::PromiseInTicks);
         !self.leads() && stands && self.vote_promise.binds(previous_tick_ms)
+    }
+
+    /// Whether this tick does not count, because an election waits for disks: first for this replica's, and
+    /// then twice as long for the voters'. Otherwise no election would end while syncs take about a timeout.
+    pub(super) fn awaits_syncs(&mut self, election_ticks: usize) -> bool {
+        const TIMEOUTS_MAX: usize = 10;
+        let (raft, extra_ticks) = (&self.node.raft, &mut self.election_timeout.extra_ticks);
+        *extra_ticks = if raft.leader_id != raft::INVALID_ID {
+            0
+        } else if raft.term > self.unsynced.durable_term().0 {
+            (*extra_ticks + 2).min(TIMEOUTS_MAX * election_ticks)
+        } else {
+            extra_ticks.saturating_sub(1)
+        };
+        *extra_ticks > 0
     }
 
     /// Sets whether the state is unreliable.
