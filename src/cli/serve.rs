@@ -16,8 +16,8 @@ use crate::address::{self, host_and_port};
 use crate::api::{self, Server};
 use crate::client::Client;
 use crate::config::{self, ConfigFile, EtcdListen, Listen};
+use crate::node::Node;
 use crate::node::config::NodeConfig;
-use crate::time::Clock;
 use crate::toolchain::terminal::text;
 
 /// Run a node
@@ -164,16 +164,19 @@ impl Serve {
         }
         let name = file.etcd_machine.as_deref().unwrap_or(config::ETCD_MACHINE);
         let first_machine = file.first_machine.unwrap_or(true).then_some(name);
-        let begun = Clock::start();
-        let heal = |error: &anyhow::Error| restart::if_damaged(error, &data_dir, begun);
+        let salvages = Node::needs_salvage(&data_dir);
+        let heal = |error: &anyhow::Error| restart::if_damaged(error, &data_dir);
         let daemon = match lifecycle::start(node, server, &listen, file.limits, first_machine).await {
             Err(why) if why.is::<StoppedEarly>() => {
                 tracing::info!("stopped: {why}");
                 return Ok(ExitCode::SUCCESS);
             }
+            // A start that has failed to salvage would fail again.
+            started if salvages => started?,
             started => started.inspect_err(heal)?,
         };
-        if let Some(path) = self.rescue_token.as_ref().filter(|path| restart::count() == 0 || !path.exists())
+        if let Some(path) =
+            self.rescue_token.as_ref().filter(|path| !restart::has_restarted() || !path.exists())
         {
             super::users::auth::write_rescue_token(&daemon.node, path)?;
         }

@@ -5,7 +5,7 @@ use std::fs;
 use std::net::TcpStream;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
@@ -220,30 +220,24 @@ async fn filled(data: &Path) -> Node {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flipped_byte_in_the_state_is_never_an_answer_and_ends_the_node_with_1() {
+async fn a_flipped_byte_in_the_state_is_never_an_answer_and_halts_its_machine_by_name() {
     let directory = directory();
     let node = filled(directory.path()).await;
     node.stop();
     flip_a_byte(&directory.path().join("state"));
-    // A compaction at the start may find the damage before the first read.
-    let (code, stderr) = match Node::attempt(&mut serve_command(directory.path()), Stdio::piped(), |_| {}) {
-        Ok(node) => ask_until_it_ends(node).await,
-        Err(ended) => ended,
-    };
-    assert_eq!(code, Some(1), "{stderr}");
+    // The node starts again at the same address.
+    let client = crate::harness::cluster::ports().client.to_string();
+    let mut serve = crate::harness::process::program();
+    serve.args(["serve", "--json", "--peer", "127.0.0.1:0", "--client", &client, "--data-dir"]);
+    let node = Node::start(serve.arg(directory.path()));
+    SOON.until_async("the machine is halted", async || {
+        let error = check_values(&node, 20).await.expect_err("the flipped byte was not noticed");
+        matches!(error, Error::FailedPrecondition(why) if why.contains("is damaged") && why.contains(".sst"))
+    })
+    .await;
+    let stderr = node.stop();
     // No request waits for an answer that cannot come.
     assert!(!stderr.contains("requests are still under way"), "{stderr}");
-    assert!(stderr.contains("state database") && stderr.contains("orruption"), "{stderr}");
-}
-
-/// Reads the values of [`filled`] from a node with a damaged one. Returns the node's exit code and standard
-/// error.
-async fn ask_until_it_ends(node: Node) -> (Option<i32>, String) {
-    let read = check_values(&node, 20).await;
-    let error = read.expect_err("the flipped byte was not noticed").to_string();
-    // The node may find the damage by itself, and end during a read.
-    assert!(error.contains("state database") || error.contains("connection"), "{error}");
-    node.end()
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -207,7 +207,7 @@ fn timers_have_their_names_and_messages_their_crashes() {
 }
 
 #[test]
-fn a_shared_live_run_appears_once() {
+fn the_run_for_each_first_live_answer_appears_once() {
     let node = Node::temporary(&[]).with_machine("hall", &component("visitors"));
     let _subscribers = [(); 2].map(|()| {
         let mut watch = node.command(["call", "--watch", "hall", "echo", "hello"]);
@@ -215,8 +215,8 @@ fn a_shared_live_run_appears_once() {
         WAIT.until("the answer has come", || subscriber.read("stdout").contains("hello"));
         subscriber
     });
-    assert_eq!(columns(&logs(&node, "hall"), &["kind", "function", "text"]), ["live echo hello"]);
-    assert_eq!(figures(&node, "hall"), ["echo live 1 0 0"]);
+    assert_eq!(columns(&logs(&node, "hall"), &["kind", "function", "text"]), ["live echo hello"; 2]);
+    assert_eq!(figures(&node, "hall"), ["echo live 2 0 0"]);
 }
 
 #[test]

@@ -83,7 +83,7 @@ fn describe(name: &str, effects: &RewindMachineResponse) -> String {
         format!("earlier timers, which keep their dates: {kept_timers}"),
         format!("leases and sessions, which keep their remaining time: {leases}"),
         "idempotency keys keep their remaining time; expired keys and fired timers do not return".into(),
-        "times that the machine has stored in its own rows stay as they are".into(),
+        "times in the machine's own rows, and in tokens that were issued meanwhile, stay as they are".into(),
     ];
     lines
         .extend(effects.drops_kept_state.then(|| "the state from before the last upgrade is dropped".into()));

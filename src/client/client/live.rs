@@ -206,10 +206,13 @@ async fn serve(client: Client, machine: Arc<str>, stream: watch::Sender<StreamSt
                     state.served = wanted;
                 });
                 (accepted, retries_left) = (ids, LIMIT_RETRIES);
+                let node = client.nodes.in_turn().next().map(|(number, _)| number);
                 if follow(&mut responses, &stream, &accepted).await {
                     former = Some(responses);
                     continue;
                 }
+                // A frozen node would take as long again to fail the next stream.
+                node.into_iter().for_each(|number| client.nodes.avoid(number));
             }
             Err(Error::LimitReached(_)) if retries_left > 0 => retries_left -= 1,
             Err(why @ (Error::LimitReached(_) | Error::TooLarge(_))) if !added.is_empty() => {

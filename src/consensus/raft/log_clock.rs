@@ -10,6 +10,9 @@ use crate::id::{Index, LogTime, Term};
 use crate::machine::clock_step::ClockStep;
 use crate::time::Now;
 
+/// A smaller step changes nothing, so that a repetition costs nothing.
+const STEP_MS_MIN: u64 = 1_000;
+
 /// The log clock of one group, while this replica leads.
 #[derive(Debug, Default)]
 pub(super) struct LogClock {
@@ -59,7 +62,9 @@ impl LogClock {
     /// Jumps to the wall time as far as `step` allows, for the batch at `index`. Fills in the step's times.
     pub(super) fn step(&mut self, step: &mut ClockStep, index: Index, now: Now) {
         let from = self.read(now);
-        let to_ms = if step.may_rewind && now.wall_ms > 0 { now.wall_ms } else { now.wall_ms.max(from.0) };
+        let is_allowed = now.wall_ms > if step.may_rewind { 0 } else { from.0 };
+        let to_ms =
+            if is_allowed && now.wall_ms.abs_diff(from.0) >= STEP_MS_MIN { now.wall_ms } else { from.0 };
         (step.from_ms, step.to_ms, self.last_step) = (from.0, to_ms, (index, from));
         (self.start_ms, self.last_ms, self.start_monotonic_ms) = (to_ms, to_ms, now.monotonic_ms);
     }

@@ -83,7 +83,9 @@ impl BatchRun<'_> {
         }
         self.time_ms = step.to_ms;
         self.term_began_ms = if self.begins_term { step.to_ms } else { step.shift(self.term_began_ms) };
-        lease::shift_all(self.host_rows().0, |time_ms| step.shift(time_ms))?;
+        if step.to_ms != step.from_ms {
+            lease::shift_all(self.host_rows().0, |time_ms| step.shift(time_ms))?;
+        }
         if is_rewind {
             self.rewind_outbox(&step)?;
             self.keys().rewind(step.from_ms - step.to_ms)?;

@@ -150,7 +150,7 @@ impl Db {
         let leases = Some(leases_options(&options, sizes));
         let db = Db::open("state", path, FamilyOptions { common: options, leases }, families);
         if let Err(Error::Damaged(problem)) = &db {
-            DamageRecord::of(path).write(problem)?;
+            DamageRecord::of(path).write(problem.trim_end_matches(REPAIR).trim_end())?;
         }
         let db = db?;
         let failed = |e| Fault::new(format!("preparing {} failed: {e}", db.describe()));
@@ -361,8 +361,11 @@ impl Db {
 
     /// Stops the database after `error`.
     fn stop(&self, doing: &str, error: &dyn std::fmt::Display) -> Fault {
-        if self.name == "state" && self.failure().is_none() && files::is_damage(&error.to_string()) {
+        if self.failure().is_none() && files::is_damage(&error.to_string()) {
             let problem = format!("{doing} {} failed: {error}", self.describe());
+            if self.name == "log" {
+                return self.fail(Fault::new(damaged(&problem).to_string()));
+            }
             let recorded = DamageRecord::of(&self.path).write(&problem);
             let sequel =
                 recorded.map_or_else(|why| why.to_string(), |()| "the next start salvages it".into());

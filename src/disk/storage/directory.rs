@@ -671,9 +671,9 @@ mod tests {
 
     #[test]
     fn a_newer_format_is_refused_with_both_numbers() {
-        let error = refusal_of_format(8);
-        assert!(matches!(error, DirectoryError::NewerFormat { found: 8, .. }), "{error}");
-        assert!(error.to_string().contains("format 8") && error.to_string().contains("up to 7"), "{error}");
+        let error = refusal_of_format(9);
+        assert!(matches!(error, DirectoryError::NewerFormat { found: 9, .. }), "{error}");
+        assert!(error.to_string().contains("format 9") && error.to_string().contains("up to 8"), "{error}");
     }
 
     #[test]

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 
+use super::archive::CLOCK_STEP_MS;
 use super::coverage::SegmentIndex;
 use super::cut::{Cut, Dependency, lower_around_unsaved, lower_to_cut};
 use super::host_rows::HostRows;
@@ -252,8 +253,8 @@ impl RestorePlanner<'_> {
         }
         names.sort_by_key(|name| name.first);
         let mut plan = MachinePlan { saved, end, time_ms, ..MachinePlan::default() };
-        let mut is_reached = end == index_max;
-        for name in names {
+        let (mut is_reached, mut included) = (end == index_max, least);
+        for (position, &name) in names.iter().enumerate() {
             if is_reached || !(name.first..=name.last).contains(&(plan.end + 1)) {
                 continue;
             }
@@ -261,7 +262,10 @@ impl RestorePlanner<'_> {
             let known = (plan.end + 1 - name.first) as usize;
             for entry in self.repository.segment(name).await?.entries.into_iter().skip(known) {
                 let (batch, wall_ms) = read_entry(&entry)?;
-                is_reached |= wall_ms > time_ms_max && entry.index > least;
+                if wall_ms > time_ms_max && entry.index > included {
+                    included = self.last_index_by(time_ms_max, &names[position..]).await;
+                    is_reached |= entry.index > included;
+                }
                 if is_reached {
                     break;
                 }
@@ -288,6 +292,28 @@ impl RestorePlanner<'_> {
             )));
         }
         Ok(plan)
+    }
+
+    /// The last entry of some segments whose time is not after `time_ms`. Later times may precede it, if the
+    /// clocks were wrong for a while.
+    async fn last_index_by(&self, time_ms: u64, names: &[SegmentName]) -> u64 {
+        // The archiver notices clocks that are wrong across a round, and takes a backup once they are right.
+        let is_set_back = self.inventory.backups.iter().any(|later| {
+            later.interim
+                && later.is_in_series_with(self.backup)
+                && later.time_ms > self.backup.time_ms
+                && later.moment_ms() + CLOCK_STEP_MS < self.covered_ms()
+        });
+        let mut last = 0;
+        for name in names.iter().take(if is_set_back { usize::MAX } else { 2 }) {
+            // The restore needs none of these segments, so their damage must not prevent it.
+            let Ok(segment) = self.repository.segment(*name).await else { break };
+            let is_earlier = |entry: &&ArchivedEntry| {
+                read_entry(entry).is_ok_and(|(_, wall_ms)| (1..=time_ms).contains(&wall_ms))
+            };
+            last = last.max(segment.entries.iter().rfind(is_earlier).map_or(0, |entry| entry.index));
+        }
+        last
     }
 
     /// Notes the dependencies of the entry at which a plan ends so far.

@@ -58,11 +58,15 @@ impl ClusterClock {
         self.offset_ms.store(ALONE, Ordering::Relaxed);
     }
 
-    /// Takes the offsets of those of the `voters` that have answered. If they are no majority, a node that
-    /// has no time yet takes `relayed_ms`, the cluster's time as another node knows it.
+    /// Takes the offsets of those of the `voters` that have answered. A node that has no time yet begins with
+    /// `relayed_ms`, the cluster's time as another node knows it.
     pub fn update(&self, offsets_ms: Vec<i64>, voters: usize, relayed_ms: Option<i64>) {
-        let known_ms = self.is_known().then(|| offset_ms(self.now()));
-        let agreed_ms = agree(known_ms, offsets_ms, voters).or(relayed_ms);
+        let known_ms = match self.offset_ms.load(Ordering::Relaxed) {
+            UNKNOWN => relayed_ms,
+            ALONE => Some(offset_ms(self.clock.now())),
+            known_ms => Some(known_ms),
+        };
+        let agreed_ms = agree(known_ms, offsets_ms, voters);
         self.offset_ms.store(agreed_ms.unwrap_or(UNKNOWN), Ordering::Relaxed);
     }
 }
@@ -96,6 +100,15 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn between_two_clocks_a_restarted_node_takes_the_time_that_the_other_has_kept() {
+        const DAY_MS: i64 = 86_400_000;
+        let clock = Clock::start();
+        let (cluster, own_ms) = (ClusterClock::new(clock, false), offset_ms(clock.now()));
+        cluster.update(vec![own_ms, own_ms + DAY_MS], 3, Some(own_ms + DAY_MS));
+        assert_eq!(offset_ms(cluster.now()), own_ms + DAY_MS);
     }
 
     #[test]

@@ -84,6 +84,14 @@ impl Health {
 
     /// Runs all health checks.
     pub fn checks(&self) -> Vec<HealthCheck> {
+        // A stalled disk can delay its end. It reaches no other node, and must not blame them.
+        if let Some(fault) = self.context.failure() {
+            return vec![HealthCheck {
+                name: "tasks".into(),
+                problem: format!("the node has stopped serving: {fault}"),
+                fails: true,
+            }];
+        }
         let found = [
             ("majority", self.check_majority().err().map(|why| Problem::Failure(why.to_string()))),
             ("peers", self.unreachable_peers()),

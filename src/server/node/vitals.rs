@@ -58,6 +58,8 @@ pub enum Probe {
 pub struct Vitals {
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     is_slow: AtomicBool,
+    /// Whether the slow disk keeps this node from applying changes of the catalog, such as a revoked right.
+    pub is_catalog_stuck: AtomicBool,
     /// The rounds in a row that have contradicted `is_slow`.
     contrary_rounds: Mutex<u32>,
 }
@@ -103,6 +105,15 @@ impl Vitals {
     /// The nodes that answer, and whose disks are not slow.
     pub fn fit(&self) -> Vec<NodeId> {
         self.answering(|vitals| !vitals.is_slow)
+    }
+
+    /// The fit nodes that will serve while the node `own` restarts. Of damaged nodes, the lowest id goes
+    /// first.
+    pub fn steady_without(&self, own: NodeId) -> Vec<NodeId> {
+        let (mut nodes, damaged) =
+            (self.answering(|it| !it.is_slow && !it.is_starting), self.answering(|it| it.is_damaged));
+        nodes.retain(|node| *node > own || !damaged.contains(node));
+        nodes
     }
 
     pub fn is_peer_slow(&self, node: NodeId) -> bool {

@@ -29,7 +29,7 @@ impl Pending {
 
     fn unpack(release: &Path) -> Pending {
         let folder = extract(release, "pending");
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lockstep/clock.c");
+        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/delivery/shifted_clock.c");
         run_with(
             Command::new("cc").args(["-shared", "-fPIC", source, "-o", "clock.so"]).current_dir(&folder),
             b"",

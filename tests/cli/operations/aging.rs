@@ -45,7 +45,7 @@ fn deleted_rows_give_their_disk_back_without_further_writes() {
 
 #[test]
 fn idle_instances_and_former_modules_are_freed() {
-    let node = Node::temporary(&["--no-machine"]);
+    let node = Node::temporary(&[]);
     let process = node.process.0.id();
     // A query fills 60 MiB.
     let module = |byte: u8| {

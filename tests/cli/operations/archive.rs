@@ -132,6 +132,32 @@ fn a_restore_goes_by_the_wall_clock_after_it_was_corrected() {
 }
 
 #[test]
+fn a_restore_goes_on_past_entries_from_a_time_of_wrong_clocks_and_past_a_rewind() {
+    let root = directory();
+    let [location, shift] = ["backups", "shift"].map(|name| path(root.path(), name));
+    let library = shared_library(root.path(), "stepped_clock");
+    let mut serve = serve(root.path(), "a", &["--bootstrap", "--no-machine"]);
+    let node = Node::start(serve.env("LD_PRELOAD", &library).env("CLOCK_SHIFT_FILE", &shift));
+    node.run(["machine", "create", "sum", "--module", &component("counter")]).ok();
+    let running = archiver(&node, &location);
+    let add = |number| node.run(["apply", "sum", number, "--idempotency-key", number]).ok().to_owned();
+    fs::write(&shift, [0; 7_200]).unwrap();
+    WAIT.until("the machine follows the clock", || node.run(["doctor"]).code == 0);
+    add("1");
+    fs::write(&shift, []).unwrap();
+    assert!(node.run(["doctor"]).text().contains("machine rewind"));
+    node.run(["machine", "rewind", "sum"]).failed(2, &["goes back by 2 hours", "--yes"]);
+    node.run(["machine", "rewind", "sum", "--yes"]).ok();
+    node.run(["doctor"]).ok();
+    assert_eq!(["1", "10"].map(add), ["1", "11"]);
+    let after = moment();
+    add("100");
+    running.signal(Signal::TERM);
+    running.succeeds();
+    assert_eq!(restored_sum(&node, &location, &["--to", &after]), "11");
+}
+
+#[test]
 fn a_missing_segment_fails_the_verification_and_the_restore() {
     let root = directory();
     let (location, node) = (path(root.path(), "backups"), with_counter(root.path(), "a", &[]));

@@ -286,16 +286,16 @@ fn a_cut_survives_differing_clocks_and_changes_of_leaders() {
 
     let running = archiver(&node, &location);
     node.run(["apply", "z", "add 1000"]).ok();
-    // By the clocks, this payment arrives ten minutes before it is sent.
+    // By its leader's own clock, this payment is sent ten minutes after the moment.
     send(&node, "a", "pay z 10");
     let moment = shifted_moment(0);
     running.signal(Signal::TERM);
     running.succeeds();
     wait_covered(&location, &moment);
-    assert_eq!(restored(&node, &[&location, "--to", &moment], ["a", "z"]), [97, 1_103]);
+    assert_eq!(restored(&node, &[&location, "--to", &moment], ["a", "z"]), [87, 1_113]);
     assert_eq!(restored(&node, &[&plain], ["a", "z"]), [97, 103]);
 
-    // The clock is behind the backup of `a`, so it alone would give the same ids after each restore.
+    // Each restore must give other ids.
     send(&node, "a", "pay z 1");
     node.run(["machine", "delete", "a", "--yes"]).ok();
     node.run(["restore", &plain, "--machine", "a"]).ok();

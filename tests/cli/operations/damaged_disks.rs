@@ -130,11 +130,13 @@ fn a_single_node_finds_damage_by_itself_keeps_the_last_copy_and_names_the_way_ba
     let advice = [file.to_str().unwrap(), "machine delete NAME", "restore LOCATION --machine NAME"];
     let node = start();
     wait_for_doctor(&node, &advice);
+    node.run(["kv", "put", "meanwhile", "1"]).ok();
     node.kill();
     let node = start();
     wait_for_doctor(&node, &advice);
     node.run(["kv", "get", "k0"]).failed(1, &advice);
-    node.run(["backup", &location, "--timeout", "3"]).failed(1, &["damaged"]);
+    node.run(["kv", "put", "k0", "v"]).failed(1, &advice);
+    assert_eq!(node.run(["backup", &location]).code, 1);
     assert_eq!(node.run(["kv", "--machine", "other", "get", "later"]).ok(), "1");
     assert!(data.join("state.damaged-1").join(file.file_name().unwrap()).exists());
 
@@ -168,4 +170,27 @@ fn a_push_heals_the_damaged_module_of_a_single_node() {
     node.run(["module", "push", &component("counter")]).ok();
     wait_healed(&node, "sum", root.path());
     assert_eq!(node.run(["query", "sum", ""]).ok(), "5");
+}
+
+#[test]
+fn two_damaged_nodes_restart_one_after_the_other() {
+    let mut three = with_short_logs();
+    three.create("kv", "builtin:kv");
+    fill(three.node(0));
+    three.node(0).run(["machine", "verify", "kv"]).ok();
+    let data = [1, 2].map(|number| {
+        three.take(number).stop();
+        three.restart(number);
+        three.directory.path().join(format!("n{number}"))
+    });
+    data.iter().for_each(|data| flip_bit(&files_with(&data.join("state"), "sst")[0], 50));
+    data.iter().for_each(|data| wait_healed(three.node(0), "kv", data));
+    let mut absences = [1, 2].map(|number| {
+        let log = three.take(number).stop();
+        // Each line begins with its time.
+        ["the node stops serving", "copying the intact"]
+            .map(|text| log.lines().find(|line| line.contains(text)).expect(&log).to_owned())
+    });
+    absences.sort();
+    assert!(absences[0][1] < absences[1][0], "{absences:#?}");
 }

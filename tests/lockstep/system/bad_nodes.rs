@@ -34,6 +34,8 @@ fn impair_disk(system: &mut System, disk: Disk, words: &str) {
     trial.system.cluster.hardware().set_disk(trial.node, disk);
     trial.expect("disk_speed", words);
     WAIT.until("another node leads", || !trial.leads());
+    let upgrade = format!("machine upgrade {PULSE} --module {}", trial.new_module());
+    trial.system.operator.run(&upgrade);
     let address = trial.system.cluster.http_address(trial.node);
     WAIT.until("probes and alerts see it", || {
         page(&address, "/readyz").0 == 503 && page(&address, "/metrics").1.contains("statehouse_disk_slow 1")
@@ -52,7 +54,7 @@ pub fn slow_all_disks(system: &mut System) {
         let logs = system.cluster.running().into_iter().map(|node| system.cluster.log_text(node));
         logs.map(|log| log.matches("the disk is slow: other nodes take over").count()).sum::<usize>()
     };
-    set(trial.system, Disk::SlowMs(400));
+    set(trial.system, Disk::SlowMs(1_100));
     let before = retreats(trial.system);
     trial.expect("disk_speed", "a synced write takes");
     assert_eq!(retreats(trial.system), before);

@@ -9,7 +9,7 @@ use super::operator::items;
 use super::service::{KEYS, PULSE, Witnesses};
 use super::{MACHINES, System, WAIT, outages};
 use crate::from_environment;
-use crate::harness::process::component;
+use crate::harness::process::{component, write_file};
 
 /// The default bound on a client's pauses. `make test` shares the computer with other tests.
 const PAUSE_SECONDS_MAX: u64 = 40;
@@ -59,6 +59,16 @@ impl Trial<'_> {
             self.system.operator.run(&format!("member transfer-leader {group} --to {}", self.name));
         }
         self.witnesses.wait_for_progress();
+    }
+
+    /// Writes a module for the clients' machine that no node has yet, and returns its path.
+    pub fn new_module(&mut self) -> String {
+        let name = format!("{:08}", self.system.random.below(100_000_000));
+        // An empty custom section of that name.
+        let bytes =
+            [&std::fs::read(component("courier")).expect("it is committed"), &[0, 9, 8][..], name.as_bytes()]
+                .concat();
+        write_file(&self.system.directory, "courier.wasm", bytes)
     }
 
     /// The other running nodes.

@@ -16,7 +16,8 @@ impl Entry {
 
     fn rewound(&self, step: &ClockStep) -> Entry {
         let mut entry = self.clone();
-        if self.created_ms > step.to_ms {
+        // A webhook's id, by which its receiver detects a repetition, depends on its creation.
+        if self.kind() == Kind::Timer && self.created_ms > step.to_ms {
             entry.created_ms = step.shift(self.created_ms);
             entry.start_ms = step.shift(self.start_ms);
         }

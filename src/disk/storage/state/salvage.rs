@@ -48,13 +48,13 @@ impl Salvage {
         // RocksDB takes a damaged list of files for an earlier one.
         let reader = match manifest::damage(path).map_err(|e| io_fault("reading", path, &e))? {
             Some(problem) => Err(FileError::Damaged(problem)),
-            None => FileReader::open(path, &FAMILIES),
+            None => twice(|| FileReader::open(path, &FAMILIES)),
         };
         for group in groups {
             match reader
                 .as_ref()
                 .map_err(FileError::clone)
-                .and_then(|reader| salvage.copy_group(reader, group))
+                .and_then(|reader| twice(|| salvage.copy_group(reader, group)))
             {
                 Ok(()) => {}
                 Err(FileError::Damaged(problem)) => drop(salvage.lost.insert(group, problem)),
@@ -103,6 +103,11 @@ impl Salvage {
     }
 }
 
+/// Repeats a read that has failed: an error of the disk or the memory may pass.
+fn twice<T>(read: impl Fn() -> Result<T, FileError>) -> Result<T, FileError> {
+    read().or_else(|_| read())
+}
+
 /// Completes a salvage that has moved the damaged database away, and removes any other.
 pub fn settle(path: &Path) -> Result<(), Fault> {
     let new = path.with_extension(NEW_EXTENSION);
@@ -135,6 +140,13 @@ pub fn damaged_copies(path: &Path) -> Vec<PathBuf> {
 pub fn remove_damaged(path: &Path) -> Result<(), Fault> {
     let remove = |copy: &PathBuf| std::fs::remove_dir_all(copy).map_err(|e| io_fault("removing", copy, &e));
     damaged_copies(path).iter().try_for_each(remove)
+}
+
+/// Leaves the [`damaged_copies`] to the operator, under names that end with `.kept`.
+pub fn keep_damaged(path: &Path) -> Result<(), Fault> {
+    damaged_copies(path)
+        .iter()
+        .try_for_each(|copy| rename(copy, Path::new(&format!("{}.kept", copy.display()))))
 }
 
 fn rename(from: &Path, to: &Path) -> Result<(), Fault> {

@@ -168,7 +168,8 @@ impl Machines for MachinesService {
         let caller = Caller::of(request.extensions());
         let v1::ScrubMachineRequest { name } = request.into_inner();
         caller.check_upkeep(&self.0.node, &name)?;
-        Ok(Response::new(self.0.node.scrub_machine(&name).await.map_err(refused)?))
+        let problems = self.0.node.scrub_machine(&name).await.map_err(refused)?.into_iter().collect();
+        Ok(Response::new(v1::ScrubMachineResponse { problems }))
     }
 
     async fn rewind(
@@ -179,7 +180,15 @@ impl Machines for MachinesService {
         let v1::RewindMachineRequest { name, dry_run } = request.into_inner();
         caller.check(&self.0.node, Right::Manage, &name)?;
         audit::note_details(format_args!("dry run: {dry_run}"));
-        Ok(Response::new(caller.through(&self.0.node).rewind_machine(&name, dry_run).await.map_err(refused)?))
+        let effects = caller.through(&self.0.node).rewind_machine(&name, dry_run).await.map_err(refused)?;
+        Ok(Response::new(v1::RewindMachineResponse {
+            cluster_time_ms: effects.cluster_time_ms,
+            ahead_ms: effects.ahead_ms,
+            moved_timers: effects.moved_timers,
+            kept_timers: effects.kept_timers,
+            leases: effects.leases,
+            drops_kept_state: effects.drops_kept_state,
+        }))
     }
 
     async fn reseed(

@@ -228,6 +228,13 @@ impl Backups {
 
     async fn export_log(&self, request: ReadLog) -> Result<StepResponse, Error> {
         let (context, group, after) = (self.context.clone(), GroupId(request.group), Index(request.after));
+        // The log of a damaged only replica is intact, and has the last commands for its restore.
+        let is_lost = |machine: &Arc<Machine>| {
+            machine.record.replicas.len() == 1 && machine.replica().is_some_and(|own| own.is_damaged())
+        };
+        if self.registry.by_group(group).as_ref().is_some_and(is_lost) && !request.hold_only {
+            return self.read_segment(group, after, self.router.read_point(group, false).await?.index).await;
+        }
         let machine = self.exported_machine(group)?;
         let replica = &machine.serving()?.replica;
         context.log_holds.advance(group, request.archiver, after, request.standby);
@@ -241,8 +248,23 @@ impl Backups {
                 Error::Unavailable(format!("cannot confirm the end of the log of {name:?}: {why}"))
             })?;
         }
-        let applied = replica.read_state().applied.index;
-        if applied <= after || request.hold_only {
+        self.read_segment(
+            group,
+            after,
+            if request.hold_only { after } else { replica.read_state().applied.index },
+        )
+        .await
+    }
+
+    /// Reads the first of the entries after `after`, up to `applied`.
+    async fn read_segment(
+        &self,
+        group: GroupId,
+        after: Index,
+        applied: Index,
+    ) -> Result<StepResponse, Error> {
+        let context = self.context.clone();
+        if applied <= after {
             return Ok(StepResponse::default());
         }
         let read = move || context.log_reader.entries(group, after.next(), applied.next(), SEGMENT_BYTES_MAX);

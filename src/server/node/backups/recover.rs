@@ -28,6 +28,7 @@ use crate::storage::directory::Directory;
 use crate::storage::log::{LogDb, LogThread};
 use crate::storage::modules::Modules;
 use crate::storage::snapshot::{Header, Kind, Snapshots};
+use crate::storage::state::salvage;
 use crate::storage::state::{StateDb, StateSizes};
 use crate::time::{self, Clock};
 use crate::wasm::validate;
@@ -81,6 +82,10 @@ impl Recovery {
         let (state, opened) = StateDb::open(&directory.state(), StateSizes::default())?;
         let snapshots = Snapshots::open(&directory.snapshots())?;
         let found = StartupState::of(logs, opened, &state, &snapshots)?;
+        if found.halted.contains_key(&GroupId::CATALOG) {
+            let why = "this node's catalog is damaged: recover another node, or restore a backup";
+            return Err(Error::Damaged(why.into()));
+        }
         let catalog = foreseen(&found, &*state.view(GroupId::CATALOG))?;
         check_supported(catalog.version(), ClusterVersion::NEWEST, "this program")
             .map_err(Error::FailedPrecondition)?;
@@ -184,6 +189,7 @@ impl Recovery {
     /// Makes the node a cluster of its own. This cannot be undone.
     pub fn recover(mut self) -> Result<(), Error> {
         self.directory.mark_unfinished("its recovery was interrupted: run `statehouse recover` again")?;
+        salvage::keep_damaged(&self.directory.state())?;
         self.directory.begin_new_cluster(time::seed(), FOUNDER.0)?;
         let mut writes = vec![self.stage_catalog()?];
         let fork = Batch::compacting_fork(Clock::start().now().wall_ms, self.kv_modules);
@@ -253,6 +259,9 @@ fn surviving(
     let applied_state: AppliedState = found.heads.get(&group).copied().unwrap_or_default();
     let log = found.logs.get(&group).filter(|_| !record.restoring && found.broken(group).is_none());
     let log = log.ok_or(INCOMPLETE)?;
+    if found.halted.get(&group).is_some_and(|record| record.is_damaged) && applied_state.module.is_none() {
+        return Err("its state on this node is damaged; the files stay in `state.damaged-*`");
+    }
     let entries = log.entries.iter().filter(|entry| entry.kind == EntryKind::Batch && !entry.data.is_empty());
     let mut batches = entries.filter_map(|entry| Batch::read(entry.data.clone()).ok());
     if applied_state.module.is_none()

@@ -98,17 +98,17 @@ impl ConsistencyChecker {
                 machine.record.name
             )));
         }
+        self.stop_applying(replica.clone()).await?;
         self.reseed_from(leader, &replica).await
     }
 
-    /// Replaces the state of a replica, also of the catalog, with that on a node. Fails unless that node
-    /// leads.
+    /// Replaces the state of a halted replica, also of the catalog, with that on a node. Fails unless that
+    /// node leads.
     pub async fn reseed_from(&self, leader: NodeId, replica: &Arc<Replica>) -> Result<Index, Error> {
         let group = replica.group;
         let status = self.router.group_status(group).await.ok_or_else(|| still_halted("it is closed"))?;
         let mut installs = replica.installs();
         installs.mark_unchanged();
-        self.stop_applying(replica.clone()).await?;
         let request = RpcMethod::SnapshotRequest(SnapshotRequest { group: group.0, to: status.replica.0 });
         match self.router.ask(leader, request, RESEED_TIMEOUT).await {
             Ok(_) => {}

@@ -1,5 +1,7 @@
 //! The methods of [`Node`] for machines.
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
 
 use super::Node;
@@ -9,7 +11,7 @@ use crate::machine::settings::Settings;
 use crate::messages::divergence::Explanation;
 use crate::messages::{MachineInfo, ReplicaInfo, ReplicaReport, Verified};
 use crate::node::machines::{AppliedUpgrade, UpgradeOptions};
-use crate::proto::v1::{RewindMachineResponse, ScrubMachineResponse};
+use crate::node::rpc::RewindEffects;
 
 /// Machines.
 impl Node {
@@ -215,19 +217,13 @@ impl Node {
         self.parts.consistency.reseed_machine(name, node).await
     }
 
-    /// Has all replicas of a machine check their files.
-    pub(crate) async fn scrub_machine(&self, name: &str) -> Result<ScrubMachineResponse, Error> {
-        Ok(ScrubMachineResponse {
-            problems: self.parts.healer.scrub_machine(name).await?.into_iter().collect(),
-        })
+    /// Has all replicas of a machine check their files. Returns the problems by the ids of their nodes.
+    pub(crate) async fn scrub_machine(&self, name: &str) -> Result<HashMap<u64, String>, Error> {
+        self.parts.healer.scrub_machine(name).await
     }
 
     /// Sets a machine's time back to the cluster's, or only describes that.
-    pub(crate) async fn rewind_machine(
-        &self,
-        name: &str,
-        is_preview: bool,
-    ) -> Result<RewindMachineResponse, Error> {
+    pub(crate) async fn rewind_machine(&self, name: &str, is_preview: bool) -> Result<RewindEffects, Error> {
         self.parts.supervision.rewind(&self.requester, name, is_preview).await
     }
 

@@ -11,6 +11,7 @@ use crate::messages::{HealthCheck, NodeOverview, NodeReport, NodeStatus, Replica
 use crate::node::ClusterClock;
 use crate::node::module_cache::builtin;
 use crate::storage::damage::DamageRecord;
+use crate::storage::state::salvage;
 use crate::tls::TlsServer;
 
 /// Status, health and metrics.
@@ -68,7 +69,8 @@ impl Node {
     /// Whether the next start on this data directory salvages a damaged state.
     #[doc(hidden)]
     pub fn needs_salvage(data_dir: &Path) -> bool {
-        matches!(DamageRecord::of(&data_dir.join("state")).read(), Ok(Some(_)))
+        let path = data_dir.join("state");
+        matches!(DamageRecord::of(&path).read(), Ok(Some(_))) && salvage::missing_bytes(&path) == 0
     }
 
     /// The nodes whose disk is full, as far as they can reach this one.

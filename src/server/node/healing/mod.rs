@@ -28,7 +28,7 @@ use super::modules::Modules;
 use super::replica::context::NodeContext;
 use super::replica::registry::Registry;
 use super::router::Router;
-use crate::error::{Error, Fault};
+use crate::error::{Error, Fault, REPAIR};
 use crate::id::GroupId;
 use crate::storage::directory::Directory;
 use crate::storage::state::salvage;
@@ -94,7 +94,10 @@ impl Healer {
                 }
             }
             if replica.is_damaged() {
-                tracing::info!("the catalog is damaged: waiting for a copy from the cluster's leader");
+                tracing::warn!(
+                    "the catalog is damaged: waiting for a copy from the cluster's leader, which needs \
+                     release 0.5.0 or later. Otherwise: {REPAIR}"
+                );
                 tokio::time::sleep(ROUND).await;
             }
         }
@@ -108,8 +111,10 @@ impl Healer {
             let damage = self.context.damage.lock().clone();
             // Also lets the answer of the scrub that has found the damage reach its client.
             tokio::time::sleep(ROUND).await;
-            // Until the others can do without this node, it serves the rows that it can read.
+            // Until the others can do without this node, it serves the rows that it can read. A single node
+            // gains nothing by a restart.
             if let Some(problem) = damage.state
+                && self.catalog.load().nodes.len() > 1
                 && self.router.is_dispensable()
                 && salvage::missing_bytes(&path) == 0
             {
@@ -140,7 +145,10 @@ impl Healer {
                 if record.replicas.len() < 2 {
                     return;
                 }
-                if let Err(why) = self.consistency.reseed_here(group).await {
+                let copy = async {
+                    self.consistency.reseed_from(self.router.leader_node(group).await?, &replica).await
+                };
+                if let Err(why) = copy.await {
                     return tracing::debug!(%group, %why, "a damaged replica has no fresh copy yet; retrying");
                 }
             }

@@ -150,33 +150,41 @@ impl Healer {
 
     /// Checks the snapshot of a resident machine, and records its damage. Returns its size.
     async fn scrub_snapshot(self: &Arc<Self>, group: GroupId) -> Result<u64, Error> {
-        let (_inside, healer) = (self.lifecycle.enter()?, self.clone());
+        let (_inside, context) = (self.lifecycle.enter()?, self.context.clone());
         let check = move || {
-            let snapshots = &healer.context.snapshots;
+            let snapshots = &context.snapshots;
             let Some(index) = snapshots.latest(group)? else { return Ok(0) };
             match snapshots.read(group, index).and_then(|reader| reader.verify()) {
-                Err(Error::Damaged(problem)) if snapshots.latest(group)? == Some(index) => {
-                    healer.note_damaged_snapshot(group, problem)?
-                }
-                Err(why) if snapshots.latest(group)? == Some(index) => return Err(why),
-                _ => drop(healer.context.damage.lock().snapshots.remove(&group)),
+                Err(why) if snapshots.latest(group)? == Some(index) => Err(why),
+                _ => Ok(snapshots.file_bytes(group, index)),
             }
-            Ok(snapshots.file_bytes(group, index))
         };
-        background::blocking("checking a snapshot", check).await?
+        match background::blocking("checking a snapshot", check).await? {
+            Err(Error::Damaged(problem)) => self.note_damaged_snapshot(group, problem).await.map(|()| 0),
+            checked => checked.inspect(|_| drop(self.context.damage.lock().snapshots.remove(&group))),
+        }
     }
 
-    fn note_damaged_snapshot(&self, group: GroupId, problem: String) -> Result<(), Error> {
-        let Some(machine) = self.registry.by_group(group) else { return Ok(()) };
-        tracing::error!(machine = machine.record.name, problem, "a snapshot is damaged");
-        // The instance of an only replica is the last copy of its state.
-        let Some(replica) = machine.replica().filter(|_| machine.record.replicas.len() > 1) else {
-            self.context.damage.lock().snapshots.insert(group, problem);
+    async fn note_damaged_snapshot(&self, group: GroupId, problem: String) -> Result<(), Error> {
+        let Some((replica, status)) =
+            self.registry.replica_of(group).zip(self.router.group_status(group).await)
+        else {
             return Ok(());
         };
-        let record = HaltRecord::damaged(&problem);
-        replica.applier().halt(replica, &record, &self.context)?;
-        self.context.damage.lock().replicas.insert(group, record.why);
-        Ok(())
+        tracing::error!(%group, problem, "a snapshot is damaged");
+        // Its running instance may be the last copy of the state.
+        if replica.halted().is_none() && self.router.ready_voter(&status).await.is_none() {
+            self.context.damage.lock().snapshots.insert(group, problem);
+            return Ok(());
+        }
+        let (record, context) = (HaltRecord::damaged(&problem), self.context.clone());
+        let halt = move || {
+            replica.applier().halt(&replica, &record, &context)?;
+            let mut damage = context.damage.lock();
+            damage.snapshots.remove(&group);
+            damage.replicas.insert(group, record.why);
+            Ok(())
+        };
+        background::blocking("halting a machine", halt).await?
     }
 }

@@ -50,15 +50,20 @@ impl Health {
     }
 
     pub(super) fn damage(&self) -> Option<Problem> {
-        let (damage, path, catalog) =
+        let (mut damage, path, catalog) =
             (self.context.damage.lock().clone(), self.directory.state(), self.catalog.load());
         let name =
             |group: &GroupId| catalog.machine_of(*group).map_or("the catalog", |it| &it.name).to_owned();
+        damage.replicas.retain(|group, _| self.registry.replica_of(*group).is_some());
         let mut problems = Vec::from_iter(self.module_cache.damaged().into_values().take(1));
         problems.extend(damage.log.map(|problem| format!("the log is damaged ({problem}). {REPAIR}")));
         problems.extend(damage.state.map(|problem| {
             let condition = match salvage::missing_bytes(&path) {
-                0 => "the other nodes can do without it".to_owned(),
+                0 if catalog.nodes.len() == 1 => return format!(
+                    "the state is damaged ({problem}). Back up the machines that pass `statehouse machine \
+                     verify`, each with --machine, and restart the node. For each other one, run {RESTORE}"
+),
+0 => "the other nodes can do without it".to_owned(),
                 bytes => format!("{} more are free on its disk", HumanBytes(bytes)),
             };
             format!("the state is damaged ({problem}): the node restarts and heals once {condition}")

@@ -46,8 +46,9 @@ struct ExpiryCheck {
     busy: bool,
     /// No lease is due before this time.
     none_before_ms: u64,
-    /// The forks of the machine before that was found. A rollback restores leases that were due earlier.
-    forks: u64,
+    /// The time breaks of the machine before that was found. A rollback restores leases that were due
+    /// earlier.
+    breaks: u64,
 }
 
 /// Due leases of a machine.
@@ -95,9 +96,9 @@ impl Leases {
         if looked.busy || self.is_expiry_paused.load(Ordering::Acquire) {
             return;
         }
-        let forks = machine.replica().map_or(0, |replica| replica.forks());
-        if looked.forks != forks {
-            looked = ExpiryCheck { forks, ..ExpiryCheck::default() };
+        let breaks = machine.replica().map_or(0, |replica| replica.time_breaks());
+        if looked.breaks != breaks {
+            looked = ExpiryCheck { breaks, ..ExpiryCheck::default() };
         }
         let due = match self.due_leases(machine, looked.none_before_ms) {
             Ok(Some(due)) => due,

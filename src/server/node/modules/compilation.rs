@@ -126,10 +126,11 @@ impl Modules {
         }
     }
 
-    /// The names of those among `nodes` that can be reached.
+    /// The names of those among `nodes` that can be reached, and whose disks work.
     fn reachable_names(&self, nodes: &BTreeSet<NodeId>) -> Vec<String> {
         let members = self.peers.members().into_iter();
-        members.filter(|member| member.reachable && nodes.contains(&member.node)).map(|it| it.name).collect()
+        let is_fit = |node| nodes.contains(&node) && !self.context.vitals.is_peer_slow(node);
+        members.filter(|member| member.reachable && is_fit(member.node)).map(|it| it.name).collect()
     }
 
     /// Fetches a module, from the node `from` if that has it, and answers once it is compiled.

@@ -11,6 +11,7 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tracing::Span;
@@ -462,7 +463,7 @@ impl Applier {
             replica.note_step(&self.applied_state, entry.term, &context.clock);
             self.publish(replica, entry, Written::Everything, context);
             // Afterwards, so that no task keeps a time that it has read from the former state.
-            replica.note_fork();
+            replica.steps.fetch_add(1, Ordering::Release);
             return replica.outbox.wake();
         }
         let is_in_rows = !forked && matches!(self.executor, Executor::Stored(_));

@@ -185,6 +185,8 @@ pub struct Replica {
     installs: OnceLock<watch::Sender<u64>>,
     /// How many forks it has applied since the node started.
     forks: AtomicU64,
+    /// The same for steps of its time.
+    steps: AtomicU64,
     recent: Window,
     /// The machine's watchers on this node.
     hub: Arc<Hub>,
@@ -201,7 +203,8 @@ pub struct Replica {
 thread_safe!(Replica: group, queue, taken, sweeps, heavy_until_ms, bytes_until_ms, has_long_commands, applier,
     read_state, applied, is_awaited, role, time, is_cut_off,
     applied_term, halted, left_leadership_ms, missing_module,
-    backlog, exempt_until_ms, installs, forks, recent, hub, tracker, usage, calls, query_crashes, outbox);
+    backlog, exempt_until_ms, installs, forks, steps, recent, hub, tracker, usage, calls,
+    query_crashes, outbox);
 
 /// Why a machine is not served here.
 #[derive(Clone)]
@@ -252,6 +255,7 @@ impl Replica {
             missing_module: Mutex::new(None),
             installs: OnceLock::new(),
             forks: AtomicU64::new(0),
+            steps: AtomicU64::new(0),
             recent: Window::default(),
             hub,
             tracker: TrackerSlot::default(),
@@ -462,9 +466,14 @@ impl Replica {
         self.forks.fetch_add(1, Ordering::Release);
     }
 
-    /// How many forks and steps of its time it has applied, for tasks that must drop what they cached.
+    /// How many forks it has applied, for tasks that must drop what they cached.
     pub fn forks(&self) -> u64 {
         self.forks.load(Ordering::Acquire)
+    }
+
+    /// The same with the steps of its time, for tasks that cache times.
+    pub fn time_breaks(&self) -> u64 {
+        self.forks() + self.steps.load(Ordering::Acquire)
     }
 
     /// Forgets the recent batches that cannot be run again without `module`.

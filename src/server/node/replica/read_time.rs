@@ -52,6 +52,9 @@ impl ReadClock {
         if index >= readings.last_step.0 {
             readings.estimated_ms = readings.estimated_ms.max(time.0.saturating_sub(now_ms));
             readings.latest_ms = readings.latest_ms.max(time.0);
+            if readings.leading_ms > 0 {
+                readings.leading_ms = readings.leading_ms.max(time.0.saturating_sub(now_ms));
+            }
         }
     }
 

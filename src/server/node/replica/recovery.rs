@@ -30,7 +30,12 @@ pub fn finish(
     }
     // Only a snapshot that was to replace a state whose log is good, at a reseed, is ahead of the state.
     for (group, index) in snapshots.list_all()? {
-        if found.heads.get(&group).is_some_and(|applied_state| applied_state.index < index) {
+        let Some(head) = found.heads.get(&group) else { continue };
+        // A salvage has emptied the rows of a resident machine, and its own snapshot has them.
+        let is_emptied = head.module.is_none() && found.halted.get(&group).is_some_and(|it| it.is_damaged);
+        let is_intact = || snapshots.read(group, index).and_then(|reader| reader.verify()).is_ok();
+        let is_due = if is_emptied { head.index <= index && is_intact() } else { head.index < index };
+        if is_due {
             due.insert(group, index);
         }
     }

@@ -58,6 +58,7 @@ impl Router {
 
     /// Finds a machine by name, if clients may use it.
     pub async fn find_ready(&self, name: &str) -> Result<Arc<Machine>, Error> {
+        self.check_rules_current()?;
         let found = self.find(name).await?;
         match found.check_ready() {
             Ok(()) => Ok(found),

@@ -1,5 +1,6 @@
 //! Keeps requests from waiting for this node's slow disk or broken link, when other nodes can serve them.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Router;
@@ -17,6 +18,10 @@ fn is_majority(some: &[NodeId], all: &[NodeId]) -> bool {
     2 * all.iter().filter(|node| some.contains(node)).count() > all.len()
 }
 
+fn too_slow() -> Error {
+    Error::Unavailable("the disk of this node is too slow: use another node".into())
+}
+
 impl Router {
     /// Whether this node's disk is slow, and a group has a majority on nodes that are fit.
     pub fn yields(&self, group: GroupId) -> bool {
@@ -25,10 +30,10 @@ impl Router {
 
     /// Whether a restart of this node would stop no group that could go on without it if all others were fit.
     pub fn is_dispensable(&self) -> bool {
-        let fit = self.context.vitals.fit();
+        let steady = self.context.vitals.steady_without(self.id);
         self.registry.replicas().iter().all(|replica| {
             let nodes = self.nodes_of(replica.group);
-            nodes.len() < 3 || is_majority(&fit, &nodes)
+            nodes.len() < 3 || is_majority(&steady, &nodes)
         })
     }
 
@@ -43,13 +48,19 @@ impl Router {
             match Box::pin(tokio::time::timeout(LOOK_INTERVAL, &mut applied)).await {
                 Ok(result) => return result,
                 Err(_) if self.yields(replica.group) => {
-                    return Err(Error::Unavailable(
-                        "the disk of this node is too slow: use another node".into(),
-                    ));
+                    return Err(too_slow());
                 }
                 Err(_) => {}
             }
         }
+    }
+
+    /// Fails if this node may judge a user by rights that the cluster has revoked.
+    pub fn check_rules_current(&self) -> Result<(), Error> {
+        if self.context.vitals.is_catalog_stuck.load(Ordering::Relaxed) && self.catalog.has_rules() {
+            return Err(too_slow());
+        }
+        Ok(())
     }
 
     /// Fails if a request has `waited` for a leader that other nodes can probably reach.

@@ -9,6 +9,7 @@ mod modules;
 mod outbox;
 mod rehearsal;
 mod replay;
+mod rewind;
 mod tables;
 mod versions;
 mod vitals;
@@ -26,6 +27,7 @@ pub use self::modules::{ModuleFinding, ModuleFindings, ModuleSurvey, SurveyStage
 pub use self::outbox::{EntryQuery, OutboxAnswer, OutboxPart, OutboxQuery, SweepQuery};
 pub use self::rehearsal::{RehearsalAnswer, RehearsalCall, RehearsalOrder, RehearsalPoll, RehearsalStep};
 pub use self::replay::{ReplayAnswer, ReplayQuery};
+pub use self::rewind::RewindEffects;
 pub use self::tables::{TablesAnswer, TablesCall, TablesQuery};
 pub(crate) use self::versions::LocalEffects;
 pub use self::versions::{DataAnswer, DataQuery, EffectsOf, VersionsAnswer, VersionsQuery};
@@ -40,7 +42,6 @@ use crate::machine::settings::Settings;
 use crate::messages::backup::{ExportRequest, ImportRequest, StepResponse};
 use crate::messages::divergence::{Effects, Explanation};
 use crate::messages::{Applied, Consistency, LeasePage, NodeReport, QueryResponse, ReplicaLog};
-use crate::proto::v1::RewindMachineResponse;
 use crate::raft::SnapshotHead;
 
 /// A command's outcome, with the reason that only this node knows.
@@ -518,7 +519,7 @@ pub enum RpcResult {
     Vitals(NodeVitals),
     /// The effects of a rewind.
     #[prost(message, tag = "49")]
-    Rewind(RewindMachineResponse),
+    Rewind(RewindEffects),
 }
 
 /// An error that is sent to another node.

@@ -20,4 +20,9 @@ pub struct NodeVitals {
     /// The nodes that do not answer its probes.
     #[prost(uint64, repeated, tag = "5")]
     pub unresponsive: Vec<u64>,
+    #[prost(bool, tag = "6")]
+    pub is_starting: bool,
+    /// Whether it waits for a moment to restart, because its state is damaged.
+    #[prost(bool, tag = "7")]
+    pub is_damaged: bool,
 }

@@ -1,5 +1,6 @@
 //! Takes machines to the cluster's time: forward by itself, and back for an operator.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,8 +17,7 @@ use crate::node::background;
 use crate::node::cluster_clock::{MACHINE_OFFSET_MS_MAX, offset_ms};
 use crate::node::replica::Replica;
 use crate::node::requester::Requester;
-use crate::node::rpc::{RpcMethod, RpcResult};
-use crate::proto::v1::RewindMachineResponse;
+use crate::node::rpc::{RewindEffects, RpcMethod, RpcResult};
 
 /// A machine that is further behind takes a step.
 const BEHIND_MS_MAX: i64 = 2_000;
@@ -37,7 +37,10 @@ impl Supervision {
             let is_due =
                 now.monotonic_ms >= due_ms || (offset_ms(now) - compared_offset_ms).abs() > BEHIND_MS_MAX / 2;
             if is_due && self.catalog.load().version() >= ClusterVersion::AGREED_TIME {
-                let steps = stream::iter(self.router.led_replicas()).map(|replica| self.step_if_due(replica));
+                let mut led = self.router.led_replicas();
+                // The machines in use come first.
+                led.sort_by_cached_key(|replica| Reverse(replica.read_state().at_ms));
+                let steps = stream::iter(led).map(|replica| self.step_if_due(replica));
                 let is_done = steps.buffer_unordered(AT_A_TIME).fold(true, async |all, one| all && one).await;
                 compared_offset_ms = offset_ms(now);
                 due_ms = if is_done { now.monotonic_ms + COMPARISON_INTERVAL_MS } else { 0 };
@@ -58,11 +61,15 @@ impl Supervision {
             return false;
         }
         tracing::info!(%group, ahead_ms, "a machine follows the cluster's time, which has jumped");
-        let operation = ClockStep::operation(rewinds);
-        matches!(
-            tokio::time::timeout(STEP_TIMEOUT, self.router.propose_here(group, &operation)).await,
-            Ok(Ok(_))
-        )
+        let step = async {
+            self.router.propose_here(group, &ClockStep::operation(rewinds)).await?;
+            // The replica's estimate is late by the time that the step took.
+            self.router
+                .read_point(group, true)
+                .await
+                .map(|point| replica.note_time(point, &self.context.clock))
+        };
+        matches!(tokio::time::timeout(STEP_TIMEOUT, step).await, Ok(Ok(())))
     }
 
     /// Describes the rewind of a machine, and makes it unless this `is_preview` or the machine needs none.
@@ -71,7 +78,7 @@ impl Supervision {
         requester: &Requester,
         name: &str,
         is_preview: bool,
-    ) -> Result<RewindMachineResponse, Error> {
+    ) -> Result<RewindEffects, Error> {
         let machine = self.router.find_ready(name).await?;
         self.catalog.check_version(ClusterVersion::AGREED_TIME, "rewinds").await?;
         let group = machine.record.group();
@@ -102,11 +109,11 @@ impl Supervision {
         }
         let ahead_ms = u64::try_from(replica.ahead_ms(&self.context)).unwrap_or(0);
         if ahead_ms <= MACHINE_OFFSET_MS_MAX {
-            return Ok(RpcResult::Rewind(RewindMachineResponse { cluster_time_ms, ..Default::default() }));
+            return Ok(RpcResult::Rewind(RewindEffects { cluster_time_ms, ..Default::default() }));
         }
         let count = move || {
             let (moved_timers, kept_timers) = clock_step::count_timers(&*state.view, cluster_time_ms)?;
-            Ok(RpcResult::Rewind(RewindMachineResponse {
+            Ok(RpcResult::Rewind(RewindEffects {
                 cluster_time_ms,
                 ahead_ms,
                 moved_timers,

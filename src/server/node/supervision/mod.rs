@@ -17,6 +17,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::base::Base;
+use super::lifecycle::Lifecycle;
 use super::local_catalog::LocalCatalog;
 use super::replica::context::NodeContext;
 use super::replica::registry::Registry;
@@ -35,6 +36,7 @@ pub(in crate::node) struct Supervision {
     context: Arc<NodeContext>,
     registry: Arc<Registry>,
     catalog: Arc<LocalCatalog>,
+    lifecycle: Arc<Lifecycle>,
     router: Arc<Router>,
     /// The voting nodes by the end of the catalog's log, until the catalog has caught up.
     first_voters: Mutex<Option<Vec<NodeId>>>,
@@ -47,6 +49,7 @@ impl Supervision {
             context: base.context.clone(),
             registry: base.registry.clone(),
             catalog: base.catalog.clone(),
+            lifecycle: base.lifecycle.clone(),
             router: router.clone(),
             first_voters: Mutex::default(),
         }

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use super::{ROUND, Supervision};
 use crate::catalog::Catalog;
 use crate::error::Error;
-use crate::id::{ClusterVersion, NodeId};
+use crate::id::{ClusterVersion, GroupId, NodeId, ReplicaId};
 use crate::net::PeerCounters;
 use crate::node::cluster_clock::offset_ms;
 use crate::node::rpc::{NodeVitals, RpcMethod, RpcResult};
@@ -20,10 +20,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two rounds while a start waits for the cluster's time.
 const START_ROUND: Duration = Duration::from_millis(20);
 
-fn voters_of(catalog: &Catalog) -> Vec<NodeId> {
-    catalog.nodes.values().filter(|node| node.voter).map(|node| node.node()).collect()
-}
-
 impl Supervision {
     /// The answer to another node's probe.
     pub fn vitals_here(&self) -> NodeVitals {
@@ -33,13 +29,16 @@ impl Supervision {
             cluster_ms: context.cluster_clock.now().wall_ms,
             sync_ms: speed.last_ms.max(speed.pending_ms),
             is_slow: context.vitals.is_slow(),
+            is_starting: self.lifecycle.ready().is_err(),
+            is_damaged: context.damage.lock().state.is_some(),
             unresponsive: context.vitals.unresponsive().into_iter().map(|node| node.0).collect(),
         }
     }
 
     /// Sets the voters for the time in which the catalog is replayed. An early state has only the founder.
     pub fn expect_voters(&self, foreseen: &Catalog) {
-        *self.first_voters.lock() = Some(voters_of(foreseen));
+        let voters = foreseen.nodes.values().filter(|node| node.voter).map(|node| node.node());
+        *self.first_voters.lock() = Some(voters.collect());
     }
 
     /// Waits until this node knows the cluster's time. The catalog must have caught up.
@@ -60,13 +59,23 @@ impl Supervision {
         }
     }
 
+    /// The nodes that vote in the catalog's group. Its records also count those that have yet to catch up.
+    async fn voters(&self) -> Vec<NodeId> {
+        let Some(status) = self.router.group_status(GroupId::CATALOG).await else { return Vec::new() };
+        let node = |id: ReplicaId| match id == status.replica {
+            true => self.id,
+            false => self.catalog.load().node_of(GroupId::CATALOG, id).unwrap_or_default(),
+        };
+        status.membership.voters.iter().map(|id| node(ReplicaId(*id))).collect()
+    }
+
     async fn probe_all(&self) {
         let context = &self.context;
         let first_voters = self.first_voters.lock().clone();
-        let voters = first_voters.unwrap_or_else(|| {
-            // The founder of a cluster is not in the catalog yet.
-            Some(voters_of(&self.catalog.load())).filter(|voters| !voters.is_empty()).unwrap_or(vec![self.id])
-        });
+        let voters = match first_voters {
+            Some(voters) => voters,
+            None => self.voters().await,
+        };
         let peers = context.net.as_ref().map(|net| net.counters().peers).unwrap_or_default();
         let sent_ms = self.now_ms();
         let probes =

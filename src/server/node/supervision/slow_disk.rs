@@ -4,6 +4,7 @@
 //! are a majority.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures_util::{StreamExt, stream};
 use tokio::sync::oneshot;
@@ -36,6 +37,7 @@ impl Supervision {
             if !std::mem::replace(&mut was_stalled, pending_ms >= STALLED_MS) && was_stalled {
                 tracing::error!(pending_ms, "the disk has stalled: a write to the log does not return");
             }
+            context.vitals.is_catalog_stuck.store(self.is_catalog_stuck().await, Ordering::Relaxed);
             let is_in_question = speed.last_ms >= SLOW_SYNC_MS || context.vitals.is_comparison_wanted();
             if is_in_question && speed.idle_ms >= PROBE_INTERVAL_MS {
                 context.log.probe();
@@ -52,6 +54,15 @@ impl Supervision {
                 groups.for_each_concurrent(AT_A_TIME, |group| self.hand_over(group)).await;
             }
         }
+    }
+
+    async fn is_catalog_stuck(&self) -> bool {
+        self.router.yields(GroupId::CATALOG)
+            && self
+                .router
+                .group_status(GroupId::CATALOG)
+                .await
+                .is_some_and(|status| status.applied < status.last)
     }
 
     async fn groups_to_shed(&self) -> Vec<GroupId> {

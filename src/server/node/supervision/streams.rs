@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 
 use super::{ROUND, Supervision};
 use crate::id::{GroupId, NodeId};
@@ -16,6 +16,8 @@ use crate::node::replica::Replica;
 /// Streams end when their replica has been in doubt for this long, which is more than an election takes.
 const DOUBT_MS_MAX: u64 = 3_500;
 
+/// The read indexes that are asked for at the same time, and the wait for each.
+const CHECKS_MAX: usize = 512;
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A read index is asked for no more often.
@@ -23,7 +25,7 @@ const CONFIRMED_MS: u64 = 2_000;
 
 /// The result of the last check of a replica.
 #[derive(Clone, Copy)]
-enum Contact {
+enum LastCheck {
     ConfirmedAt(u64),
     DoubtedSince(u64),
 }
@@ -36,19 +38,20 @@ impl Supervision {
             let (doubtful, last) = (self.doubtful_replicas(&contacts), &contacts);
             let checks =
                 doubtful.iter().map(|replica| self.check_contact(replica, last.get(&replica.group).copied()));
-            let (checked, ()) = tokio::join!(join_all(checks), tokio::time::sleep(ROUND));
+            let checks = stream::iter(Vec::from_iter(checks)).buffered(CHECKS_MAX).collect::<Vec<_>>();
+            let (checked, ()) = tokio::join!(checks, tokio::time::sleep(ROUND));
             contacts = doubtful.iter().map(|replica| replica.group).zip(checked).collect();
         }
     }
 
     /// The replicas that need a check. Forgets those without streams.
-    fn doubtful_replicas(&self, contacts: &HashMap<GroupId, Contact>) -> Vec<Arc<Replica>> {
+    fn doubtful_replicas(&self, contacts: &HashMap<GroupId, LastCheck>) -> Vec<Arc<Replica>> {
         let (unresponsive, mut doubtful): (Vec<NodeId>, _) = (self.context.vitals.unresponsive(), Vec::new());
         self.context.streamed.lock().retain(|group| {
             let Some(machine) = self.registry.by_group(*group) else { return false };
             let Ok(open) = &machine.open else { return false };
-            let is_doubted = matches!(contacts.get(group), Some(Contact::DoubtedSince(_)));
-            let is_calm = open.replica.role().is_some_and(|role| role.leader.is_some())
+            let is_doubted = matches!(contacts.get(group), Some(LastCheck::DoubtedSince(_)));
+            let is_calm = self.may_follow(&open.replica)
                 && !machine.record.replicas.iter().any(|replica| unresponsive.contains(&replica.node()))
                 && !self.context.vitals.is_slow();
             if is_doubted || !is_calm {
@@ -59,26 +62,34 @@ impl Supervision {
         doubtful
     }
 
-    async fn check_contact(&self, replica: &Replica, last: Option<Contact>) -> Contact {
+    /// Whether a replica knows a leader, and waits for neither a snapshot nor a module.
+    fn may_follow(&self, replica: &Replica) -> bool {
+        replica.role().is_some_and(|role| role.leader.is_some())
+            && replica.missing_module().is_none()
+            && !self.context.incoming.lock().contains(&replica.group)
+    }
+
+    async fn check_contact(&self, replica: &Replica, last: Option<LastCheck>) -> LastCheck {
         let (group, begun_ms) = (replica.group, self.now_ms());
+        self.router.wake_if_orphaned(group);
         let yields = self.router.yields(group);
         let since_ms = match last {
-            Some(last @ Contact::ConfirmedAt(at_ms)) if !yields && begun_ms < at_ms + CONFIRMED_MS => {
+            Some(last @ LastCheck::ConfirmedAt(at_ms)) if !yields && begun_ms < at_ms + CONFIRMED_MS => {
                 return last;
             }
-            Some(Contact::DoubtedSince(since_ms)) => since_ms,
+            Some(LastCheck::DoubtedSince(since_ms)) => since_ms,
             _ => begun_ms,
         };
         let read = tokio::time::timeout(READ_TIMEOUT, self.router.read_point(group, false));
-        if !yields && matches!(read.await, Ok(Ok(_))) {
+        if !yields && self.may_follow(replica) && matches!(read.await, Ok(Ok(_))) {
             replica.set_cut_off(false);
-            return Contact::ConfirmedAt(begun_ms);
+            return LastCheck::ConfirmedAt(begun_ms);
         }
         // One check is too few: this process may have been stopped during it.
         if yields || since_ms < begun_ms && self.now_ms() >= since_ms + DOUBT_MS_MAX {
             self.context.streamed.lock().insert(group);
             replica.set_cut_off(true);
         }
-        Contact::DoubtedSince(since_ms)
+        LastCheck::DoubtedSince(since_ms)
     }
 }

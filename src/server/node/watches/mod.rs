@@ -205,7 +205,8 @@ impl WatchServer {
             true => {
                 remote_permit = Some(self.take_remote_permit()?);
                 let begun =
-                    RemoteWatch::begin(self.clone(), machine, machine_id, spec.selection, from).await?;
+                    RemoteWatch::begin(self.clone(), machine, machine_id, spec.selection, from, staleness)
+                        .await?;
                 EventSource::Elsewhere(Box::new(begun))
             }
             false => {

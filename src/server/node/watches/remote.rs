@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::sync::Notify;
 
-use super::{MachineId, SourceUpdate, WatchServer};
+use super::{MachineId, SourceUpdate, Staleness, WatchServer};
 use crate::error::Error;
 use crate::id::Revision;
 use crate::machine::event::Event;
@@ -47,6 +47,8 @@ pub(in crate::node) struct RemoteWatch {
     pub(super) asked: Arc<Notify>,
     /// Whether progress was requested.
     progress_wanted: bool,
+    /// How often all nodes are asked without an answer.
+    rounds_max: u32,
 }
 
 impl RemoteWatch {
@@ -60,6 +62,7 @@ impl RemoteWatch {
         machine_id: MachineId,
         selection: Selection,
         from: Option<Revision>,
+        staleness: Staleness,
     ) -> Result<RemoteWatch, Error> {
         let next = from.unwrap_or_default();
         let mut watch = RemoteWatch {
@@ -72,8 +75,12 @@ impl RemoteWatch {
             after_buffered: next,
             asked: Arc::default(),
             progress_wanted: false,
+            rounds_max: ROUNDS_MAX,
         };
         let answer = watch.ask(0).await?;
+        if let Staleness::Waits = staleness {
+            watch.rounds_max = u32::MAX;
+        }
         if next == Revision::default() {
             // The watch starts now: the answer names its first revision.
             watch.next = answer.begun();
@@ -120,7 +127,7 @@ impl RemoteWatch {
     /// Asks the nodes that have a replica, one after another.
     async fn ask(&self, wait_ms: u64) -> Result<WatchPollResponse, Error> {
         let mut last = Error::Unavailable(format!("no other node has a replica of {:?}", self.machine));
-        for round in 0..ROUNDS_MAX {
+        for round in 0..self.rounds_max {
             if round > 0 {
                 tokio::time::sleep(PAUSE).await;
             }
@@ -158,8 +165,7 @@ impl WatchServer {
         if found.is_read_elsewhere() || found.serving().is_err() {
             return Err(Error::NotLeader { leader: None });
         }
-        let mut watch =
-            self.watch_here(&found, words.selection()?, words.from(), super::Staleness::Ends).await?;
+        let mut watch = self.watch_here(&found, words.selection()?, words.from(), Staleness::Ends).await?;
         let begun = watch.first;
         let (mut revisions, mut bytes, mut next, mut complete) = (Vec::new(), 0, begun, false);
         let wait = Duration::from_millis(words.wait_ms.min(WAIT_MS));

@@ -154,7 +154,7 @@ impl Deliveries {
     async fn run(&self, sender: &Sender) -> Result<(), Fault> {
         let (signal, mut schedule) = (&sender.replica.outbox, Schedule::default());
         let mut jobs = Jobs::default();
-        let mut listed_forks = None;
+        let mut listed_breaks = None;
         // The state is read after the signal, so that it has the entries that were reported.
         while let Some(queued) = signal.take(sender.term).filter(|_| sender.is_leading()) {
             for (lane, entries) in queued {
@@ -167,8 +167,8 @@ impl Deliveries {
                 }
             }
             // A rollback of the state restores entries without reporting them.
-            let (forks, state) = (sender.replica.forks(), sender.replica.read_state());
-            if !state.applied.is_rolling_back && listed_forks.replace(forks) != Some(forks) {
+            let (breaks, state) = (sender.replica.time_breaks(), sender.replica.read_state());
+            if !state.applied.is_rolling_back && listed_breaks.replace(breaks) != Some(breaks) {
                 schedule.end_pauses();
                 outbox::lanes(&*state.view)?
                     .into_iter()

@@ -113,11 +113,12 @@ fn still_due(sender: &Sender, name: &str, due: Due) -> Result<Option<Entry>, Err
 ///
 /// The log has only the ends of attempts, because their starts would cost each webhook another commit. So any
 /// entry from before the leader's term is in doubt. A restart, a restore and a rollback of the state also
-/// reset `term_began`.
+/// reset `term_began`. An entry from the future is from before a rewind.
 fn may_have_arrived(sender: &Sender, entry: &Entry) -> bool {
+    let applied = sender.replica.read_state().applied;
     !entry.reason.is_empty() && !entry.is_unsent
         || sender.replica.outbox.is_inherited(entry.id)
-        || entry.created_ms < sender.replica.read_state().applied.term_began.0
+        || !(applied.term_began.0..=applied.time.0).contains(&entry.created_ms)
 }
 
 /// The step that records an attempt.
