@@ -22,6 +22,7 @@ mod links;
 mod load;
 mod observers;
 mod sessions;
+mod stalled_disk;
 mod system;
 
 use std::collections::BTreeMap;

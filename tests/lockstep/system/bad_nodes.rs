@@ -77,6 +77,9 @@ pub fn fail_syncs(system: &mut System) {
 pub fn flip_bits(system: &mut System) {
     let mut trial = Trial::begin(system);
     let (hits_all, node) = (trial.system.one_in(2), trial.node);
+    // Only a scrub reads a module that no machine uses.
+    let unused = trial.new_module();
+    call(&trial, &["module", "push", &unused]);
     let cluster = &mut trial.system.cluster;
     let data = cluster.data(node).clone();
     cluster.stop(node);
