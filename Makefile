@@ -82,7 +82,7 @@ test-races-short: prepare ## the part of test-races in which nodes stop, and wat
 .PHONY: test-system
 test-system: prepare ## move money through failures, rollbacks and restores for SYSTEM_MINUTES=10, with a new seed
 	SYSTEM_MINUTES=$(or $(SYSTEM_MINUTES),10) SYSTEM_SEED=$(or $(SYSTEM_SEED),$(NEW_SEED)) \
-		SYSTEM_PAUSE_SECONDS=$(or $(SYSTEM_PAUSE_SECONDS),15) $(CARGO_TEST) --test lockstep system:: -- --nocapture
+		SYSTEM_PAUSE_SECONDS=$(or $(SYSTEM_PAUSE_SECONDS),20) $(CARGO_TEST) --test lockstep system:: -- --nocapture
 
 .PHONY: test-interpreter
 test-interpreter: prepare ## compare compiled guests with wasmtime's interpreter (compiles wasmtime again)
