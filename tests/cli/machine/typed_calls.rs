@@ -2,11 +2,11 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use serde_json::{Value, json};
+use serde_json::json;
 
+use crate::harness::cluster::ThreeNodes;
 use crate::harness::process::{Node, component, directory, offline, program, run_with, write_file};
 use crate::harness::wait::SOON;
-use crate::operations::start;
 
 fn node_with_bank() -> Node {
     Node::temporary(&[]).with_machine("bank", &component("bank"))
@@ -83,20 +83,11 @@ fn bad_calls_are_refused_before_they_are_sent() {
 fn each_call_is_applied_once_while_the_leader_is_killed() {
     const CALLERS: u64 = 3;
     const CALLS: u64 = 10;
-    let directory = directory();
-    let mut nodes = vec![node_with_bank()];
-    for name in ["b", "c"] {
-        nodes.push(start(directory.path(), name, &["--join", &nodes[0].client]));
-    }
-    SOON.until("all nodes vote", || {
-        let logs = nodes[0].run(["machine", "show", "bank", "--json"]).json()["replica_logs"].clone();
-        let is_voter = |log: &&Value| log["role"] == "leader" || log["role"] == "follower";
-        let members = nodes[0].run(["member", "list"]);
-        logs.as_array().unwrap().iter().filter(is_voter).count() == 3 && !members.ok().contains("learner")
-    });
-    let leader = nodes[0].run(["machine", "show", "bank", "--json"]).json()["replica"]["leader"].clone();
-    nodes.sort_by_cached_key(|node| node.run(["status", "--json"]).json()["node"] != leader);
-    let endpoints = nodes.iter().map(|node| node.client.as_str()).collect::<Vec<_>>().join(",");
+    // On addresses of their own: another test's node must not answer at the port of the killed one.
+    let mut three = ThreeNodes::start_empty(&[]);
+    three.create("bank", &component("bank"));
+    SOON.until("all nodes vote", || !three.node(0).run(["member", "list"]).ok().contains("learner"));
+    let endpoints = [0, 1, 2].map(|number| three.node(number).client.as_str()).join(",");
     let call = |words: &[&str]| {
         run_with(program().args(["--endpoints", &endpoints, "call", "bank"]).args(words), b"")
     };
@@ -111,7 +102,7 @@ fn each_call_is_applied_once_while_the_leader_is_killed() {
             });
         }
         SOON.until("calls are under way", || answered.load(Ordering::Relaxed) >= CALLS);
-        nodes.remove(0).kill();
+        three.kill(0);
     });
     assert_eq!(call(&["balance", "A"]).ok(), (CALLERS * CALLS).to_string());
 }
