@@ -1,4 +1,4 @@
-//! Plans the waiting entries anew when the machine's time goes back.
+//! Reschedules the waiting entries when the machine's time goes back.
 
 use std::ops::ControlFlow;
 

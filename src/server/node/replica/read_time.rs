@@ -5,7 +5,7 @@
 //! this node. A linearizable read brings the leader's reading of the clock (see
 //! [`ReadPoint`](crate::raft::ReadPoint)), so that the same holds from one replica to the next.
 //!
-//! A step of the machine's time begins all this anew.
+//! A step of the machine's time resets this state.
 
 use parking_lot::Mutex;
 
