@@ -4,11 +4,16 @@
 #include <string.h>
 
 #include "engine.h"
+#include "internals.h"
 
 // Leaves room in the stack of 1 MiB for the functions that do not check its depth.
 #define STACK_BYTES_MAX (896 << 10)
 // An instance allocates at least this much before it first looks for cycles, which writes to the whole heap.
 #define GARBAGE_BYTES_MIN (4 << 20)
+// The host keeps the last line that begins so, and shows it only if the call runs out of fuel.
+#define POSITION_MARK "statehouse: still running"
+// QuickJS polls after every 10,000 jumps and calls. A call reports its position from this poll on.
+#define POLLS_MIN 16
 
 // The hooks for a bundle that fails before it sets its own, as it does if QuickJS cannot compile it.
 // The bundler has checked all other syntax.
@@ -38,6 +43,9 @@ static Export apply, query, save, restore;
 static JSValue tags[4];
 // Whether a promise was rejected during the current call.
 static bool has_rejections;
+// The polls of the current call, and the origins of the bundle's lines.
+static uint32_t polls;
+static JSValue source_files, source_runs;
 // Converts a command or a query. The library of typed machines asks for the cheaper strings.
 static JSValue (*take_request)(Bytes) = take_bytes;
 
@@ -64,6 +72,18 @@ static void track_rejection(JSContext *, JSValue promise, JSValue reason, bool i
     if (JS_IsException(call_hook("trackRejection", COUNT(arguments), arguments))) abort();
 }
 
+// Reports the position whenever a call's length has doubled: without fuel, it can no longer do that.
+static int report_position(JSContext *, void *) {
+    polls++;
+    if (polls < POLLS_MIN || (polls & (polls - 1)) != 0) return 0;
+    char text[1000] = POSITION_MARK;
+    size_t length = strlen(POSITION_MARK);
+    length += write_stack(js, source_files, source_runs, text + length, sizeof text - length);
+    stored_string_t line = {(uint8_t *)text, length};
+    statehouse_machine_log_write(STATEHOUSE_MACHINE_LOG_LEVEL_DEBUG, &line);
+    return 0;
+}
+
 // Takes the pending exception, as a rejected promise.
 static JSValue take_exception(void) {
     JSValue error = JS_GetException(js), promise = JS_NewSettledPromise(js, true, error);
@@ -84,6 +104,7 @@ JSValue run_jobs(JSValue *) {
 // Calls a function of the machine, and frees the arguments.
 static JSValue call(const Export *export, int count, JSValue *arguments) {
     logged_lines = 0;
+    polls = 0;
     has_rejections = false;
     JSValue outcome = JS_Invoke(js, export->owner, export->name, count, arguments);
     if (JS_IsException(outcome)) outcome = take_exception();
@@ -193,6 +214,10 @@ static bool initialize(Bytes bundle, Refusal *refusal) {
     save = find_export(exports, "snapshot", "save");
     restore = find_export(exports, "snapshot", "restore");
     if (JS_IsBool(JS_GetPropertyStr(js, apply.owner, "statehouse.takesStrings"))) take_request = take_binary;
+    JSValue origins = call_hook("origins", 0, NULL);
+    source_files = JS_GetPropertyStr(js, origins, "files");
+    source_runs = JS_GetPropertyStr(js, origins, "runs");
+    JS_SetInterruptHandler(runtime, report_position, NULL);
 
     JS_RunGC(runtime);
     JSMemoryUsage usage;

@@ -3,6 +3,7 @@
 #include "quickjs.c"
 
 #include "internals.h"
+#include "stack.c"
 
 bool characters_of(JSContext *context, JSValue value, Characters *characters) {
     if (JS_VALUE_GET_TAG(value) == JS_TAG_STRING_ROPE) {

@@ -32,6 +32,10 @@ JSAtom property_at(JSValue object, int at, JSValue *value);
 JSValue new_like(JSContext *context, JSValue model, JSValue *values);
 // The milliseconds of a date, as a number.
 JSValue *time_of(JSValue date);
+// Writes a line for each running function that fits, and returns the length. `files` and `runs` are the
+// `Origins` of `crash.js`.
+size_t write_stack(JSContext *context, JSValue files, JSValue runs, char *text, size_t room);
+
 // Returns an empty `Map`.
 JSValue new_map(JSContext *context);
 // Moves an entry into a map. Returns false if the map had its key.

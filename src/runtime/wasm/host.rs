@@ -259,11 +259,18 @@ fn link_messages(linker: &mut Linker<Data>) -> Result<()> {
     })
 }
 
+/// Begins a line with which an interpreter reports its position, for the case that its fuel runs out.
+const POSITION_MARK: &str = "statehouse: still running";
+
 fn link_log(linker: &mut Linker<Data>) -> Result<()> {
     let mut log = linker.instance("statehouse:machine/log@0.1.0")?;
     log.func_wrap("write", |mut caller: Caller, (level, message): (Level, String)| {
         charge_call(&mut caller, message.len())?;
         let data = caller.data_mut();
+        if let (Level::Debug, Some(position)) = (level, message.strip_prefix(POSITION_MARK)) {
+            data.position = format!("{position:.1000}");
+            return Ok(());
+        }
         if matches!(level, Level::Error) {
             data.wasi.note_error(message.as_bytes());
             data.wasi.note_error(b"\n");

@@ -430,6 +430,7 @@ impl Live {
         let data = self.store.data_mut();
         data.limiter.begin();
         data.wasi.begin(time_ms, occasion);
+        data.position.clear();
         data.call_state = Some(call_state);
         set_budget(&mut self.store, budget);
         let under_way = self.engine.call_begins();
@@ -533,6 +534,10 @@ fn ending_of(error: &wasmtime::Error, data: &mut Data) -> Ending {
         return Ending::Fault(Fault::new(message));
     }
     match error.downcast_ref::<Trap>() {
+        Some(Trap::OutOfFuel) if !data.position.is_empty() => Ending::Exhausted(shortened(format!(
+            "the budget of fuel was used up; the call was last seen{}",
+            data.position
+        ))),
         Some(Trap::OutOfFuel) => {
             let frames = demangled(&error.to_string());
             Ending::Exhausted(shortened(format!("the budget of fuel was used up: {frames}")))

@@ -18,6 +18,8 @@ pub struct Data {
     pub wasi: Wasi,
     /// The fault of this computer in a host call. It becomes the call's ending, whatever wasmtime reports.
     pub fault: Option<Fault>,
+    /// The lines of its sources at which the current call has last reported to be. Empty if it has not.
+    pub position: String,
     /// Epochs that the current call may still run after its next epoch deadline.
     pub epochs_left: u64,
     /// Whether any call of this instance has asked for its user.
@@ -27,7 +29,15 @@ pub struct Data {
 impl Data {
     /// The data of a new instance.
     pub fn new(limiter: Limiter, wasi: Wasi) -> Data {
-        Data { call_state: None, limiter, wasi, fault: None, epochs_left: 0, knows_user: false }
+        Data {
+            call_state: None,
+            limiter,
+            wasi,
+            fault: None,
+            position: String::new(),
+            epochs_left: 0,
+            knows_user: false,
+        }
     }
 
     /// Returns the call state.

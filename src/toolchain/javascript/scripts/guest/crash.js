@@ -11,6 +11,9 @@ import { Unsupported } from "./stage.js";
 /** The build replaces this text with the JSON of the `Origins`. */
 const ORIGINS = "the origins of the bundle's lines";
 
+/** @returns {Origins} */
+export const origins = () => JSON.parse(ORIGINS);
+
 /** A frame of QuickJS, `at name (file:1:2)`, or of SpiderMonkey, `name@file:1:2`. */
 const FRAME = /^\s*(?:at (?:(.*) \()?|([^@]*)@)?.*bundle\.js:(\d+)/;
 
@@ -36,14 +39,14 @@ export function isPackageLoading() {
   // The bundler's function of this name runs the top level of a CommonJS module.
   const [inner = ""] = String(new Error().stack).split("__require");
   Reflect.set(Error, "stackTraceLimit", limit);
-  const frames = framesOf(inner, JSON.parse(ORIGINS));
+  const frames = framesOf(inner, origins());
   return frames.length > 0 && frames.every(({ position }) => position.includes("node_modules/"));
 }
 
 /** @param {any} error */
 export function described(error) {
   if (!(error instanceof Error) && typeof error?.stack !== "string") return `uncaught: ${shown(error)}`;
-  const frames = framesOf(String(error.stack), JSON.parse(ORIGINS));
+  const frames = framesOf(String(error.stack), origins());
   if (error instanceof Unsupported) return `${frames[0] ? `${frames[0].position}: ` : ""}${error.message}`;
   const lines = frames.map(({ name, position }) => `    at ${name} (${position})`);
   return [`${error.name}: ${error.message}`, ...lines].join("\n");
@@ -55,7 +58,7 @@ export function described(error) {
  */
 export function describedAtImport(error) {
   if (!(error instanceof Error) || error instanceof Unsupported) return described(error);
-  const frames = framesOf(String(error.stack), JSON.parse(ORIGINS));
+  const frames = framesOf(String(error.stack), origins());
   // If the library of a typed machine throws, the mistake is in its caller.
   const frame = frames.find(({ position }) => !/(^|^src\/|node_modules\/)statehouse\//.test(position));
   return `${frame ? `${frame.position}: ` : ""}${error.name}: ${error.message}`;

@@ -2,7 +2,7 @@
 
 import { runJobs, setHooks } from "statehouse:engine";
 
-import { describedAtImport } from "../crash.js";
+import { describedAtImport, origins } from "../crash.js";
 import { Unsupported, define, stage } from "../stage.js";
 import { bytes, converters } from "./arguments.js";
 import { console } from "./console.js";
@@ -19,6 +19,7 @@ const unhandled = new Map();
 setHooks({
   ...converters,
   explain: describedAtImport,
+  origins,
   /** @type {(module: string, name: string) => never} */
   refuseAtImport(module, name) {
     const call = `\`${name}\` of ${module.split("@")[0]}`;
