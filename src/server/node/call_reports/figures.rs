@@ -34,6 +34,7 @@ fn total(parts: &[&FunctionCounts]) -> FunctionFigures {
     let calls = sum(&FunctionCounts::calls);
     let slower = |bucket: usize| sum(&|counts| counts.buckets.iter().skip(bucket + 1).sum());
     let bucket = (0..BUCKETS).find(|bucket| slower(*bucket) <= calls / 100).unwrap_or(BUCKETS - 1);
+    let time_ns = sum(&|counts| counts.time_ns);
     FunctionFigures {
         function: parts[0].function.clone(),
         kind: parts[0].kind.clone(),
@@ -41,8 +42,9 @@ fn total(parts: &[&FunctionCounts]) -> FunctionFigures {
         refusals: sum(&|counts| counts.refusals),
         crashes: sum(&|counts| counts.crashes),
         fuel: sum(&|counts| counts.fuel),
-        time_ns: sum(&|counts| counts.time_ns),
-        p99_ns: bucket_bound_ns(bucket),
+        time_ns,
+        // The last bucket has no end. But the slowest hundredth together took at most the whole time.
+        p99_ns: if bucket == BUCKETS - 1 { time_ns / (calls / 100 + 1) } else { bucket_bound_ns(bucket) },
     }
 }
 
@@ -51,6 +53,12 @@ mod tests {
     use super::*;
     use crate::id::NodeId;
     use crate::node::rpc::CallsAnswer;
+
+    #[test]
+    fn a_call_beyond_the_last_bucket_is_within_the_99th_percentile() {
+        let (buckets, time_ns) = ([vec![0; BUCKETS - 1], vec![1]].concat(), 111_700_000_000);
+        assert_eq!(total(&[&FunctionCounts { buckets, time_ns, ..Default::default() }]).p99_ns, time_ns);
+    }
 
     #[test]
     fn inputs_count_once_and_queries_are_added() {
