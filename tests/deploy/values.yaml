@@ -11,7 +11,8 @@ serviceAccountName: backups
 restore: {from: "s3://bucket/prefix", cluster: "0123456789012345", to: "2026-12-24T18:30:00Z"}
 startupSeconds: 7200
 listenHost: "[::]"
-ports: {etcd: 2379}
+ports: {etcd: 2379, public: 7443}
+public: {tlsSecret: site, trustedProxies: [10.0.0.0/8, "fd00::/8"], serviceType: LoadBalancer}
 spread: false
 zones: true
 nodeSelector: {disk: fast}

@@ -51,6 +51,18 @@ ports:
   waiting: 7073
   # Set to 2379 to serve etcd's API.
   etcd: 0
+  # Set to 7443 to serve sites, hooks and end users' calls, through the Service RELEASE-public.
+  public: 0
+
+# The public port needs `tlsSecret`, `trustedProxies` or both. Its Service has port 443, or 80 without TLS.
+public:
+  # A Secret with tls.crt and tls.key for your site's names.
+  tlsSecret: ""
+  # The addresses of the ingress that ends TLS, such as 10.0.0.0/8.
+  trustedProxies: []
+  # LoadBalancer faces the internet without an ingress.
+  serviceType: ClusterIP
+  serviceAnnotations: {}
 
 # Gives each pod a Kubernetes node of its own. Turn it off for a trial on one computer.
 spread: true

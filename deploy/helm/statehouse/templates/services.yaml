@@ -28,3 +28,22 @@ spec:
     - {name: {{ $name }}, port: {{ $port }}}
     {{- end }}
     {{- end }}
+{{- if .Values.ports.public }}
+---
+# The only Service that may face the internet.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-public
+  labels: {{- include "statehouse.labels" . | nindent 4 }}
+  annotations: {{ toJson .Values.public.serviceAnnotations }}
+spec:
+  type: {{ .Values.public.serviceType }}
+  {{- if ne .Values.public.serviceType "ClusterIP" }}
+  # Keeps the callers' addresses, by which anonymous callers are limited.
+  externalTrafficPolicy: Local
+  {{- end }}
+  selector: {{- include "statehouse.labels" . | nindent 4 }}
+  ports:
+    - {name: public, port: {{ .Values.public.tlsSecret | empty | ternary 80 443 }}, targetPort: public}
+{{- end }}

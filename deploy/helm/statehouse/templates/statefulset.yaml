@@ -77,6 +77,20 @@ spec:
             - --key=/etc/statehouse-tls/tls.key
             - --peer-ca=/etc/statehouse-tls/ca.crt
             {{- end }}
+            {{- if .Values.ports.public }}
+            - --public=$(LISTEN_HOST):{{ .Values.ports.public }}
+            {{- if .Values.public.tlsSecret }}
+            - --public-cert=/etc/statehouse-public/tls.crt
+            - --public-key=/etc/statehouse-public/tls.key
+            {{- else if not .Values.public.trustedProxies }}
+            {{- fail "ports.public would send tokens without TLS: set public.tlsSecret or public.trustedProxies" }}
+            {{- end }}
+            {{- with .Values.public.trustedProxies }}
+            - "--trusted-proxies={{ join "," . }}"
+            {{- end }}
+            {{- else if or .Values.public.tlsSecret .Values.public.trustedProxies }}
+            {{- fail "the values of `public` need a port: set ports.public" }}
+            {{- end }}
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             {{- if .Values.zones }}
@@ -140,11 +154,17 @@ spec:
             {{- if .Values.tlsSecret }}
             - {name: tls, mountPath: /etc/statehouse-tls}
             {{- end }}
+            {{- if .Values.public.tlsSecret }}
+            - {name: public, mountPath: /etc/statehouse-public}
+            {{- end }}
       volumes:
         - {name: config, configMap: {name: {{ .Release.Name }}}}
         - {name: tmp, emptyDir: {}}
         {{- with .Values.tlsSecret }}
         - {name: tls, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
+        {{- end }}
+        {{- with .Values.public.tlsSecret }}
+        - {name: public, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
         {{- end }}
   volumeClaimTemplates:
     - metadata:
