@@ -82,7 +82,10 @@ impl BatchRun<'_> {
     pub(super) fn triggered(&mut self, operation: &Operation, trigger: Trigger) -> Result<OutcomeAt, Abort> {
         self.close_key_entry();
         let outcome = match trigger {
-            Trigger::Event(id) => self.apply_event(operation, &id.to_be_bytes())?,
+            Trigger::Event(id) => {
+                self.blame_event(id);
+                self.apply_event(operation, &id.to_be_bytes())?
+            }
             Trigger::Occurrence { previous_ms, at_ms } => {
                 self.apply_occurrence(operation, previous_ms, at_ms)?
             }

@@ -354,3 +354,50 @@ fn a_rollback_or_a_restore_forgets_exactly_the_events_and_occurrences_whose_effe
         assert_eq!(send(&node.public, "GET /", &[], "").ok(), "page");
     }
 }
+
+#[test]
+fn a_crashing_event_counts_once_for_a_guard_however_often_it_is_retried() {
+    let (node, checkout) = (Node::temporary(&[]), desk(HOOK));
+    checkout.deploy(&node, "").ok();
+    let next = [std::fs::read(component("desk")).unwrap(), b"\0\x02\x01x".into()].concat();
+    checkout.edit(&component("desk"), &write_file(checkout.0.path(), "next.wasm", next));
+    assert_eq!(checkout.steps(&node, ""), "upgrade machine desk");
+    run(&node, "call desk set-mode crash").ok();
+    let has_fired = || run(&node, "doctor").text().contains("guard");
+    for id in ["a", "a", "a", "a", "b", "a", "b"] {
+        assert_eq!(post(&node.http, "pay", SECRET, id).status, 500);
+    }
+    assert!(!has_fired());
+    assert_eq!(post(&node.http, "pay", SECRET, "c").status, 500);
+    SOON.until("the third event fires the guard", has_fired);
+}
+
+#[test]
+fn on_a_full_disk_hooks_schedules_and_sites_fail_by_name_and_lose_nothing() {
+    let (node, checkout) = (Node::temporary(&PUBLIC), desk(&format!("{HOOK}{TICKS}[site]\npath = 'web'")));
+    checkout.write("web/index.html", "first");
+    checkout.deploy(&node, "").ok();
+    post(&node.public, "pay", SECRET, "before").ok();
+    await_ticks(&node);
+
+    let config = write_file(node.directory(), "full.toml", "storage.disk_free_bytes_min = 1125899906842624");
+    let node = node.kill_and_restart(&["--public=127.0.0.1:0", "--config", &config]);
+    SOON.every_ms(300).until("doctor names the schedule and the cause", || {
+        run(&node, "doctor").text().contains("schedule tick has failed: the disk of the node")
+    });
+    for id in ["before", "during"] {
+        post(&node.public, "pay", SECRET, id).problem(429, "LIMIT_REACHED", &["no disk space"]);
+    }
+    checkout.write("web/index.html", "second");
+    assert_stopped(checkout.deploy(&node, ""), &["site web", "is full"]);
+    assert_eq!(send(&node.public, "GET /", &[], "").ok(), "first");
+
+    let node = node.kill_and_restart(&PUBLIC);
+    assert_each_second_once(&await_ticks(&node));
+    for id in ["before", "during"] {
+        post(&node.public, "pay", SECRET, id).ok();
+    }
+    assert_eq!(calls(&node, "hook:pay"), ["before {}", "during {}"]);
+    assert_eq!(checkout.steps(&node, ""), "publish site web");
+    assert_eq!(send(&node.public, "GET /", &[], "").ok(), "second");
+}

@@ -3,6 +3,8 @@
 //! Each end user counts once, for all crashes of the user's commands and queries, and of the leases, timers,
 //! messages and replies that those have caused. Anonymous callers never count, because anybody can also be
 //! one of them.
+//!
+//! An event of a hook counts like an end user: its provider repeats it, and a stranger may have caused it.
 
 use super::safeguards::Safeguards;
 use crate::error::Fault;
@@ -54,6 +56,11 @@ impl BatchRun<'_> {
         if self.safeguards.guard.is_some() {
             self.tally.culprit = Culprit::of(user);
         }
+    }
+
+    /// Attributes them to an event of a hook.
+    pub(in crate::machine) fn blame_event(&mut self, id: u128) {
+        self.tally.culprit = Culprit((id as u64).max(2));
     }
 
     /// Attributes them to the owner of a lease.
