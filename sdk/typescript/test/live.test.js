@@ -531,7 +531,7 @@ it("all four clients ignore the same claims", () => {
     "typescript/tokens.js",
     "python/statehouse/client/tokens.py",
     "go/client/token.go",
-    "../src/client/client/claims.rs",
+    "../src/client/access/lasting_claims.rs",
   ]
     .map((path) => readFileSync(new URL(`../../${path}`, import.meta.url), "utf8"))
     .map((source) => /exp iat[^);]*/.exec(source)[0].match(/\w+/g).join());

@@ -9,7 +9,7 @@
 //! # Layout
 //! - `record`: the stored records, and the changes to them
 //! - `rules`: all records, and the decisions; `keys`: ranges of keys
-//! - `password`: hashes passwords; `token`: signs tokens
+//! - `password`: hashes passwords; `token`: signs tokens; `lasting_claims`: recognizes a renewed token
 //! - `calls`: the right `call`; `issuers`: the providers of end users; `stranger_limits`: their limits
 //! - `applications`: the records of what `deploy` has made; `bindings`: its hooks, schedules and sites
 
@@ -18,6 +18,7 @@ mod bindings;
 mod calls;
 mod issuers;
 mod keys;
+mod lasting_claims;
 #[cfg(feature = "server")]
 mod password;
 mod record;
@@ -37,6 +38,7 @@ mod tests;
 pub use self::calls::{ALL_FUNCTIONS, CALL};
 pub use self::issuers::{DEVELOPMENT_CLAIMS_HEADER, DEVELOPMENT_ISSUER, TENANT};
 pub use self::keys::{End, Keys};
+pub use self::lasting_claims::LastingClaims;
 #[cfg(feature = "server")]
 pub use self::password::{
     PASSWORD_BYTES_MAX, PASSWORD_CHARS_MIN, check_password, hash_password, is_password,

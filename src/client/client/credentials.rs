@@ -11,8 +11,8 @@ use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::transport::Channel;
 
-use super::claims::LastingClaims;
 use super::{Client, Peer};
+use crate::access::LastingClaims;
 use crate::error::Error;
 use crate::time::Clock;
 

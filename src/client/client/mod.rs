@@ -6,7 +6,6 @@ mod backups;
 #[cfg(feature = "server")]
 mod balancing;
 mod calls;
-mod claims;
 mod credentials;
 mod end_users;
 mod idempotent;

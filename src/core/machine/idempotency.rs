@@ -11,11 +11,14 @@
 //!
 //! # Layout
 //! - `key`: the spellings of a key; `rows`: its stored form; `answers`: drops the old answers of strangers
+//! - `claims`: tells the uses of a key in two organizations apart
 
 mod answers;
+pub mod claims;
 pub mod key;
 pub mod rows;
 
+use self::claims::ClaimsMark;
 use self::key::IdempotencyKey;
 use self::rows::{KeyRecord, KeyRows, OpenEntry};
 use super::apply::{Abort, BatchRun, done};
@@ -107,9 +110,10 @@ impl BatchRun<'_> {
         operation: &Operation,
         command: &[u8],
     ) -> Result<OutcomeAt, Abort> {
+        let claims = ClaimsMark::of(operation).filter(|_| self.version >= ClusterVersion::TOKEN_RULES);
         // A leader may learn of the cluster's version after the node that added a fingerprint, so the key is
         // read in the same way in batches of all versions.
-        let call = entry.call(IdempotencyKey::of(operation), command);
+        let call = entry.call(IdempotencyKey::of(operation), command, claims);
         if let Some(record) = self.keys().find(entry, &call)? {
             if !record.is_of(&call) {
                 return Ok(self.here(Outcome::Host(HostCode::KeyReused)));

@@ -114,7 +114,9 @@ impl Commands {
         if self.catalog.load().version() < ClusterVersion::STABLE_KEYS {
             key.fingerprint = None;
         }
-        self.send_command(requester, machine, command, (None, &key.to_field()), trace).await
+        let mark = requester.claims_mark(&self.catalog);
+        let field = mark.map_or_else(|| key.to_field(), |mark| mark.to_field(key, &command));
+        self.send_command(requester, machine, command, (None, &field), trace).await
     }
 
     /// Reads the outcome that a machine has stored for a sequence number or, without one, for a key.

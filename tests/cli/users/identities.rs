@@ -5,7 +5,7 @@ use serde_json::json;
 use statehouse::{Client, Outcome};
 
 use super::issuers::watch;
-use super::provider::{Shop, ask, assert_invalid, key_set};
+use super::provider::{Shop, ask, assert_invalid, key_set, send_as};
 use crate::harness::process::{Node, write_file};
 use crate::harness::wait::SOON;
 use crate::text::{component_of, guest_text};
@@ -46,6 +46,28 @@ fn a_token_for_two_issuers_belongs_to_that_of_its_client() {
     assert_eq!(shop.sign_in(&claims("backoffice")).json()["user"], "backoffice:ann");
     assert_invalid(ask(&shop.node, &cached, "GET whoami", ""), "backoffice and shop");
     events.ends_with("UNAUTHENTICATED");
+}
+
+#[test]
+fn a_key_gives_its_answer_to_a_renewed_token_and_not_to_another_organization() {
+    let shop = Shop::on(Node::temporary(&[]));
+    shop.run("role grant customer command --machine app").ok();
+    for (path, body) in [("sign-in", ""), ("-/apply", r#"{"sign-in":{}}"#)] {
+        shop.run("issuer set shop --claim org,groups,sid").ok();
+        let call = |org: Option<&str>, groups: [u8; 2], sid: u8| {
+            let claims = json!({ "org": org, "groups": groups, "sid": sid, "unlisted": sid });
+            let (token, key) =
+                (shop.provider.sign(1, &json!({}), &claims), format!("idempotency-key: #1:{path}"));
+            send_as(&shop.node.http, &token, &format!("POST /v1/machines/app/{path}"), &[&key], body)
+        };
+        let first = call(Some("acme"), [1, 2], 1);
+        for other in [Some("globex"), None] {
+            call(other, [1, 2], 1).problem(422, "KEY_REUSED", &["another organization"]);
+        }
+        assert_eq!(call(Some("acme"), [2, 1], 2).ok(), first.ok());
+        shop.run("issuer set shop --claim org").ok();
+        assert_eq!(call(Some("acme"), [1, 2], 1).ok(), first.ok());
+    }
 }
 
 #[test]

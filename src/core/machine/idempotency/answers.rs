@@ -101,7 +101,10 @@ impl KeyRows<'_> {
         for row in entry.ids().map(record_key) {
             let record = self.without_answer(&row)?;
             // Every command matches the empty hash.
-            self.write(row, Some(KeyRecord { command_hash: Vec::new(), fingerprint: None, ..record }));
+            self.write(
+                row,
+                Some(KeyRecord { command_hash: Vec::new(), fingerprint: None, claims: None, ..record }),
+            );
         }
         self.unlist_answer(&entry)?;
         self.release(user, entry.bytes)?;

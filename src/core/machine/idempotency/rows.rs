@@ -22,6 +22,7 @@ use prost::Message;
 
 use super::KEY_OVERHEAD_BYTES;
 use super::answers::ListedAnswer;
+use super::claims::ClaimsMark;
 use super::key::IdempotencyKey;
 use crate::error::{Fault, REPAIR};
 use crate::machine::outcome::{OutcomeAt, OutcomeRow};
@@ -62,10 +63,15 @@ pub(crate) struct KeyRecord {
     /// The first bytes of the fingerprint of a typed call, if the key is compact.
     #[prost(bytes = "vec", optional, tag = "5")]
     pub fingerprint: Option<Vec<u8>>,
+    #[prost(message, optional, tag = "6")]
+    pub claims: Option<ClaimsMark>,
 }
 
 impl KeyRecord {
     pub(super) fn is_of(&self, call: &KeyedCall) -> bool {
+        if call.claims.zip(self.claims).is_some_and(|(sent, stored)| sent.contradicts(stored)) {
+            return false;
+        }
         let fingerprints = call.key.fingerprint.zip(self.fingerprint.as_ref());
         call.command_hash.as_bytes().starts_with(&self.command_hash)
             || fingerprints.is_some_and(|(sent, stored)| sent.as_bytes().starts_with(stored))
@@ -130,6 +136,7 @@ pub(super) struct KeyedCall<'k> {
     /// The key of the record's row.
     row: Vec<u8>,
     command_hash: Hash,
+    claims: Option<ClaimsMark>,
 }
 
 /// The next entry of the queue, while it collects keys. Only their records are written yet.
@@ -156,16 +163,22 @@ impl OpenEntry {
     }
 
     /// Begins the next command.
-    pub(super) fn call<'k>(&mut self, key: IdempotencyKey<'k>, command: &[u8]) -> KeyedCall<'k> {
+    pub(super) fn call<'k>(
+        &mut self,
+        key: IdempotencyKey<'k>,
+        command: &[u8],
+        claims: Option<ClaimsMark>,
+    ) -> KeyedCall<'k> {
         self.commands_left -= 1;
         let (user, command_hash) = (&self.entry.user, blake3::hash(command));
         if self.is_compact() {
-            return KeyedCall { key, row: compact_row(user, key), command_hash };
+            return KeyedCall { key, row: compact_row(user, key), command_hash, claims };
         }
         KeyedCall {
             key: IdempotencyKey { fingerprint: None, ..key },
             row: full_row(user, key.text),
             command_hash,
+            claims,
         }
     }
 }
@@ -233,6 +246,7 @@ impl KeyRows<'_> {
             position: open.queue.end,
             outcome: OutcomeRow::of(first),
             fingerprint: call.key.fingerprint.map(stored),
+            claims: call.claims,
         };
         self.write(call.row, Some(record));
     }

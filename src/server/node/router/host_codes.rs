@@ -122,11 +122,17 @@ fn key_error(code: HostCode, machine: &str, operation: &Operation, limit: u64) -
     let Operation { user, quota, .. } = operation;
     let (user, key) = (table_editor::shown(user), IdempotencyKey::of(operation).text);
     match code {
-        HostCode::KeyReused => Some(Error::KeyReused(format!(
-            "the idempotency key {key:?} was used for another command to {machine:?}, so this one was not \
-             applied now. If it was meant to repeat that command, check the machine's state: a new key could \
-             apply it twice. Only a separate command needs a key of its own"
-        ))),
+        HostCode::KeyReused => {
+            let claims = match Principal::of(&operation.user).issuer() {
+                "" => "",
+                _ => ", or with other claims such as another organization",
+            };
+            Some(Error::KeyReused(format!(
+                "the idempotency key {key:?} was used for another command to {machine:?}{claims}, so this \
+                 one was not applied now. If it was meant to repeat that command, check the machine's state: \
+                 a new key could apply it twice. Only a separate command needs a key of its own"
+            )))
+        }
         HostCode::TooManyKeys => {
             let owner = if user.is_empty() { String::new() } else { format!(" of the user {user:?}") };
             let principal = Principal::of(&operation.user);

@@ -3,10 +3,12 @@
 use std::borrow::Cow;
 
 use super::Router;
+use crate::access::{DEVELOPMENT_ISSUER, LastingClaims};
 use crate::error::Error;
 use crate::id::{ClusterVersion, GroupId};
 use crate::machine::batch::Operation;
 use crate::machine::environment;
+use crate::machine::idempotency::claims::ClaimsMark;
 use crate::machine::principal::{self, CallerKind, Principal};
 use crate::machine::table_editor;
 use crate::node::local_catalog::LocalCatalog;
@@ -31,6 +33,17 @@ impl Requester {
             _ => role.as_str(),
         }));
         principal::pack(caller.kind, caller.name, &roles, caller.claims()).into()
+    }
+
+    /// Identifies the claims that machines see of an end user, apart from those that a renewal changes.
+    pub fn claims_mark(&self, catalog: &LocalCatalog) -> Option<ClaimsMark> {
+        let caller = Some(Principal::of(self.text())).filter(|it| it.kind == CallerKind::EndUser)?;
+        let issuer = catalog.issuer(caller.issuer())?;
+        // The login for development passes claims on without a list.
+        let has_claims = !issuer.claims.is_empty() || issuer.name == DEVELOPMENT_ISSUER;
+        (has_claims && catalog.load().version() >= ClusterVersion::TOKEN_RULES).then(|| {
+            ClaimsMark::new(&issuer.claims, &LastingClaims::from_json(caller.claims().as_bytes()).to_json())
+        })
     }
 
     /// The text of the user, with the roles and claims.

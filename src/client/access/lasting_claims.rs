@@ -1,4 +1,4 @@
-//! Compares the claims of a client's tokens. Verifying them is left to the nodes.
+//! Compares the claims of a user's tokens, without verifying them.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::Value;
 
-use crate::access::Claims;
+use super::Claims;
 
 /// The claims that providers change when they renew a token. All four clients have this list.
 const RENEWED_CLAIMS: &str = "\
@@ -15,7 +15,8 @@ const RENEWED_CLAIMS: &str = "\
     origin_jti event_id fva rat uid oi_tkn_id authGrantId auditTrackingId";
 
 /// The claims of a token that stay when it is renewed. A token of an unknown format has none.
-pub(super) struct LastingClaims(BTreeMap<String, Value>);
+#[derive(Debug)]
+pub struct LastingClaims(BTreeMap<String, Value>);
 
 impl LastingClaims {
     pub fn of(token: &str) -> LastingClaims {
@@ -23,11 +24,19 @@ impl LastingClaims {
             return LastingClaims([("sub".into(), claims.user.into())].into());
         }
         let json = token.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
-        let mut claims: BTreeMap<String, Value> =
-            json.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
+        LastingClaims::from_json(&json.unwrap_or_default())
+    }
+
+    pub fn from_json(json: &[u8]) -> LastingClaims {
+        let mut claims: BTreeMap<String, Value> = serde_json::from_slice(json).unwrap_or_default();
         claims.retain(|name, _| !RENEWED_CLAIMS.split(' ').any(|renewed| renewed == name));
         claims.values_mut().for_each(sort);
         LastingClaims(claims)
+    }
+
+    /// The same JSON for all renewals of a token.
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(&self.0).expect("its keys are strings")
     }
 
     /// The name of a claim that differs, such as the subject or the active organization.
@@ -43,7 +52,10 @@ fn sort(value: &mut Value) {
             items.iter_mut().for_each(sort);
             items.sort_by_cached_key(Value::to_string);
         }
-        Value::Object(members) => members.values_mut().for_each(sort),
+        Value::Object(members) => {
+            members.values_mut().for_each(sort);
+            members.sort_keys();
+        }
         _ => {}
     }
 }
