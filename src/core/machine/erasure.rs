@@ -2,6 +2,8 @@
 //!
 //! No index leads from a user to these rows, so an erasure reads all rows of each kind that the user has, in
 //! bounded steps. Each step leaves the counters right, and may be repeated. The guest receives no input.
+//!
+//! The guest's rows pass to a hash of the name, by which a later erasure counts those that are still there.
 
 use std::ops::ControlFlow;
 
@@ -77,6 +79,9 @@ impl BatchRun<'_> {
         let user = principal::pack(CallerKind::EndUser, &step.user, &[""; 0], "");
         let payer = Principal::of(&user).payer;
         let owned = quota::owned_by(self.host_rows().0, payer)?;
+        // No user has this name, which begins with a control character.
+        let alias = format!("\u{3}{:.32}", blake3::hash(payer.as_bytes()).to_hex().as_str());
+        let row_bytes = owned.bytes + quota::owned_by(self.host_rows().0, &alias)?.bytes;
         let mut part = ErasedPart {
             has_kept_state: self.safeguards.kept_at(self.time_ms).is_some(),
             ..ErasedPart::default()
@@ -86,7 +91,7 @@ impl BatchRun<'_> {
             (UserRows::Outbox, ENTRY_ROWS, owned.outbox_bytes),
             (UserRows::LeaseOwners, LEASE_OWNER_ROWS, owned.granted),
             (UserRows::Keys, QUEUE_ROWS, self.keys().bytes_of(&step.user)?),
-            (UserRows::RowOwners, ROW_OWNER_ROWS, owned.bytes),
+            (UserRows::RowOwners, ROW_OWNER_ROWS, row_bytes),
         ];
         for (kind, span, amount) in kinds {
             if amount == 0 || !part.next.is_empty() || step.keeps_data && !matches!(kind, UserRows::Outbox) {
@@ -110,7 +115,8 @@ impl BatchRun<'_> {
                         bytes += answer_bytes;
                     }
                     UserRows::RowOwners => {
-                        let size = quota::disown_row(self.host_rows().0, payer, &key[1..], row)?;
+                        let size =
+                            quota::rename_row_owner(self.host_rows().0, (payer, &alias), &key[1..], row)?;
                         part.rows_left += u64::from(size.is_some());
                         bytes += size.unwrap_or(0);
                     }

@@ -287,21 +287,27 @@ pub(super) fn disown_lease(
     count_lease(overlay, owner, is_session, -1)
 }
 
-/// Takes its share in the store's row `key` from a user. `owners` are the row's stored shares. Returns the
-/// size of the row, if the user had a share.
-pub(super) fn disown_row(
+/// Passes a user's share in the store's row `key` to an alias. `owners` are the row's stored shares. Returns
+/// the size of the row, if either of the two has a share.
+pub(super) fn rename_row_owner(
     overlay: &mut Overlay,
-    user: &str,
+    (user, alias): (&str, &str),
     key: &[u8],
     owners: Bytes,
 ) -> Result<Option<u64>, Fault> {
-    if !Shares::read(Some(owners.clone()), 0)?.iter().any(|(owner, _)| owner == user.as_bytes()) {
+    let (user, alias) = (user.as_bytes(), alias.as_bytes());
+    if !Shares::read(Some(owners.clone()), 0)?.iter().any(|(owner, _)| owner == user || owner == alias) {
         return Ok(None);
     }
     let size = row_bytes(key, overlay.get(Table::Store, key)?.as_ref());
     let mut shares = Shares::read(Some(owners), size)?;
-    add(overlay, user.as_bytes(), -(shares.take(user.as_bytes()) as i64), |owned| &mut owned.bytes)?;
-    overlay.put(Table::Leases, row_key(key), shares.to_row());
+    let bytes = shares.take(user);
+    if bytes > 0 {
+        shares.give(alias, bytes);
+        add(overlay, user, -(bytes as i64), |owned| &mut owned.bytes)?;
+        add(overlay, alias, bytes as i64, |owned| &mut owned.bytes)?;
+        overlay.put(Table::Leases, row_key(key), shares.to_row());
+    }
     Ok(Some(size))
 }
 

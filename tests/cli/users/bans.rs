@@ -94,7 +94,8 @@ fn an_erased_user_has_no_stored_answer_and_no_command_runs_twice() {
     assert_has(partly.text(), &["answers 1, sessions 1, timers 0"]);
     assert_has(&partly.stderr, &["app keeps 1 of the rows", "1 in app", "--drop-timers"]);
     for timers in [1, 0] {
-        assert_eq!(shop.run("user erase shop:ann --yes --drop-timers --json").json()["timers"], timers);
+        let erased = shop.run("user erase shop:ann --yes --drop-timers --json").json();
+        assert!(erased["timers"] == timers && erased["machines"][0]["rows_left"] == 1, "{erased}");
         assert_eq!(owners(&shop), json!(["shop:eve"]));
     }
     for node in [&shop.node, &restored(&shop)] {

@@ -63,6 +63,12 @@ impl Shares {
         position.map_or(0, |position| self.list.remove(position).bytes)
     }
 
+    /// Adds to the share of a user, which then counts as the oldest.
+    pub fn give(&mut self, user: &[u8], bytes: u64) {
+        let bytes = bytes + self.take(user);
+        self.list.insert(0, RowShare { user: Bytes::copy_from_slice(user), bytes });
+    }
+
     /// The shares after a move or a migration.
     pub fn resized(&self, size: u64) -> Shares {
         match self.sole_owner() {

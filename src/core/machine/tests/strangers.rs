@@ -208,12 +208,15 @@ fn an_erasure_leaves_no_trace_of_its_user_and_spares_the_others() {
         [0, 1, 2, 3, 4].map(|at| parts.iter().map(|part| counts(part)[at]).sum::<u64>())
     };
     assert_eq!(sums(machine.erase("shop:ann", false)), [5, 1, 0, 5, 5]);
-    assert_eq!(sums(machine.erase("shop:ann", true)), [0, 0, 5, 0, 0]);
+    assert_eq!(sums(machine.erase("shop:ann", true)), [0, 0, 5, 0, 5]);
     assert!(!machine.host_text().replace("anne", "").contains("ann"));
     for (key, [erased, spared]) in (0..).zip(first) {
         assert_eq!(machine.line(&save("ann", key)), OutcomeAt { outcome: GONE, ..erased });
         assert_eq!(machine.line(&save("anne", key)), spared);
     }
+
+    machine.accept("delete 03; delete 13");
+    assert_eq!(sums(machine.erase("shop:ann", true)), [0, 0, 0, 0, 3]);
 
     machine.accept("!safe-upgrade 8 9000 0 0: answer up");
     let parts = machine.erase("shop:anne", true);
