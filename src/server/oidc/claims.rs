@@ -43,7 +43,7 @@ impl UserProfile {
 
 /// The value of a claim. Fails if the provider has left it out for its size, as Entra does above 200 groups.
 pub(super) fn read<'v>(all: &'v Value, name: &str) -> Result<Option<&'v Value>, String> {
-    match find(all, name) {
+    match find(all, name)? {
         None if all["_claim_names"].get(name).is_some() || name == "groups" && all["hasgroups"] == true => {
             Err(format!(
                 "the provider has left the claim `{name}` out of the token, because it is too long: let it \
@@ -55,21 +55,33 @@ pub(super) fn read<'v>(all: &'v Value, name: &str) -> Result<Option<&'v Value>, 
 }
 
 /// Follows a path such as `realm_access.roles`. Names can contain dots themselves, as Auth0's URLs do.
-fn find<'v>(object: &'v Value, path: &str) -> Option<&'v Value> {
-    let nested = |(at, _): (usize, &str)| find(object.get(&path[..at])?, &path[at + 1..]);
-    object.get(path).or_else(|| path.rmatch_indices('.').find_map(nested))
+/// Fails if the path leads to different values, because a user may control one of them.
+fn find<'v>(all: &'v Value, path: &str) -> Result<Option<&'v Value>, String> {
+    let (mut found, mut open) = (None, vec![(all, path)]);
+    while let Some((object, rest)) = open.pop() {
+        if object.get(rest).is_some_and(|value| *found.get_or_insert(value) != value) {
+            return Err(format!(
+                "the token has two values for the claim `{path}`, nested and under a name with a dot: let \
+                 the provider send only one"
+            ));
+        }
+        open.extend(
+            rest.match_indices('.').filter_map(|(at, _)| Some((object.get(&rest[..at])?, &rest[at + 1..]))),
+        );
+    }
+    Ok(found)
 }
 
 /// `ISSUER:ID`, or `ISSUER:TENANT/ID`, because an id is unique only within its tenant.
 pub(super) fn user_name(all: &Value, issuer: &Issuer) -> Result<String, String> {
     let claim = issuer.user_claim();
-    let id = match find(all, claim) {
+    let id = match find(all, claim)? {
         Some(Value::String(id)) if !id.is_empty() => id.clone(),
         Some(Value::Number(id)) if id.is_u64() => id.to_string(),
         _ => return Err(lacks(claim)),
     };
     // Anybody can enter another person's address or number. Cognito and Apple send the flag as a text.
-    if find(all, &format!("{claim}_verified")).is_some_and(|flag| *flag != true && *flag != "true") {
+    if find(all, &format!("{claim}_verified"))?.is_some_and(|flag| *flag != true && *flag != "true") {
         return Err(format!("the token's claim `{claim}` is not verified: confirm it, and log in again"));
     }
     let name = match all["tid"].as_str().filter(|_| issuer.has_tenants()) {

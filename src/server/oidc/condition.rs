@@ -84,11 +84,16 @@ impl<'t> ClaimTest<'t> {
             Value::Array(items) => items.iter().any(|item| self.matches(item)),
             Value::String(text) if SCOPE_CLAIMS.contains(&self.claim) => text.split(' ').any(is_listed),
             Value::String(text) => is_listed(text),
-            Value::Bool(_) | Value::Number(_) => is_listed(&value.to_string()),
-            // An object passes `=*`, and no test with `!=`.
-            Value::Object(_) => {
+            // Providers send `false`, like the empty text, for a value that the user lacks.
+            Value::Bool(false) => {
+                self.alternatives.iter().any(|it| matches!(it, ValuePattern::Exact(text) if text == "false"))
+            }
+            Value::Bool(true) | Value::Number(_) => is_listed(&value.to_string()),
+            // An object passes no test with `!=`, and `=*` only if it has a value.
+            Value::Object(members) => {
                 self.is_negated
                     || self.alternatives.iter().any(|it| matches!(it, ValuePattern::Wildcard("", "")))
+                        && members.values().any(|member| self.matches(member))
             }
         }
     }

@@ -36,6 +36,10 @@ fn conditions_admit_tokens_and_give_roles() {
         ("groups!=guests", "groups", json!([]), json!(["a", "guests"])),
         ("scope=write", "scope", json!("read write"), json!("read writer")),
         ("org_id=*", "org_id", json!("acme"), json!("")),
+        ("org=*", "org", json!({ "id": "acme" }), json!({ "id": null })),
+        ("o.id=*", "o", json!({ "id": 7 }), json!({ "id": false })),
+        ("o.id=*", "o", json!({ "id": ["acme"] }), json!({ "id": [false, {}] })),
+        ("o.id=*", "o", json!({ "id": "acme" }), json!({ "id": {} })),
     ] {
         shop.run_with("issuer set shop --require", condition).ok();
         shop.sign_in(&json!({ claim: good })).ok();
@@ -69,6 +73,19 @@ fn conditions_admit_tokens_and_give_roles() {
     }
     shop.run("role remove staff").ok();
     assert_eq!(shop.sign_in(&owner).json()["roles"], json!(["customer"]));
+}
+
+#[test]
+fn a_name_with_a_dot_overrides_no_nested_claim() {
+    let shop = Shop::on(Node::temporary(&[]));
+    for options in
+        ["--require o.id=acme", "--no-requirements --claim o.id", "--claim a --user-claim o.id --same-users"]
+    {
+        shop.run(&format!("issuer set shop {options}")).ok();
+        shop.sign_in(&json!({ "o.id": "acme" })).ok();
+        shop.sign_in(&json!({ "o.id": "acme", "o": { "id": "acme" } })).ok();
+        assert_invalid(shop.sign_in(&json!({ "o.id": "acme", "o": { "id": "globex" } })), "two values");
+    }
 }
 
 #[test]
