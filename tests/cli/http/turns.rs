@@ -143,6 +143,8 @@ fn a_command_waits_for_few_commands_of_a_heavy_user_and_doctor_names_that_user()
     crowd.assert_eve_is_heaviest("commands");
     SOON.until("doctor names the user", || crowd.0.run("doctor").ok().contains("shop:eve"));
     assert!(!crowd.0.run("doctor").ok().contains("shop:bob"));
+    crowd.0.run("user ban shop:eve").ok();
+    assert!(!crowd.0.run("doctor").ok().contains("user ban"));
     drop(heavy);
 
     // Another node knows as much, and an end user learns nothing.

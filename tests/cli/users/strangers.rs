@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use tonic::Code;
 
+use super::provider::{Shop, send_as};
 use super::{TIMEOUT, call, channel, enable, run_as};
 use crate::harness::process::{Node, directory, run_with};
 
@@ -104,4 +105,17 @@ fn idle_connections_do_not_block_health_checks() {
     assert_eq!(node.page("/healthz").0, 200);
     idle[0].set_read_timeout(Some(TIMEOUT)).unwrap();
     assert_eq!(idle[0].read(&mut [0]).unwrap(), 0, "the oldest connection is closed");
+}
+
+#[test]
+fn a_stranger_gets_no_advice_to_create_a_missing_machine() {
+    let shop = Shop::on(Node::temporary(&["--public", "127.0.0.1:0"]));
+    for (role, token) in [("visitor", String::new()), ("customer", shop.provider.token(1, "ann"))] {
+        shop.run(&format!("role grant {role} call --machine later --function *")).ok();
+        for request in ["GET /v1/machines/later/list", "POST /v1/machines/later/add"] {
+            let problem = send_as(&shop.node.public, &token, request, &[], "").problem(404, "NOT_FOUND", &[]);
+            assert_eq!(problem["detail"], r#"no machine is called "later""#);
+        }
+    }
+    shop.run("call later list").failed(1, &["machine create"]);
 }

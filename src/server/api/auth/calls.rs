@@ -210,7 +210,7 @@ impl Caller {
     }
 }
 
-/// Removes stacks, files and nodes from an error. Its kind stays.
+/// Removes stacks, files, nodes and advice for operators from an error. Its kind stays.
 pub fn without_internals(error: Error) -> Error {
     let failed = "the node cannot serve the machine: try again";
     match error {
@@ -225,6 +225,10 @@ pub fn without_internals(error: Error) -> Error {
         Error::DeadlineExceeded(_) => Error::DeadlineExceeded("the request was not answered in time".into()),
         Error::LimitReached(why) if why.starts_with(FULL_DISK) => {
             Error::LimitReached("the cluster has no disk space left: try again later".into())
+        }
+        Error::NotFound(mut why) => {
+            why.truncate(why.find(": `statehouse ").unwrap_or(why.len()));
+            Error::NotFound(why)
         }
         Error::NotLeader { .. } => Error::NotLeader { leader: None },
         Error::Damaged(_) => Error::Damaged(failed.into()),
