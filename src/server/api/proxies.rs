@@ -9,6 +9,8 @@ use tonic::codegen::http::HeaderMap;
 
 use super::socket::ClientInfo;
 
+const HEADER: &str = "x-forwarded-for";
+
 #[derive(Default)]
 pub struct TrustedProxies(Vec<IpNet>);
 
@@ -27,7 +29,7 @@ impl TrustedProxies {
     /// The address of a request's sender. Each proxy appends that of its own client to the header.
     pub fn sender(&self, headers: &HeaderMap, client: Option<&ClientInfo>) -> Option<IpAddr> {
         let mut sender = client?.address?.to_canonical();
-        let lines = headers.get_all("x-forwarded-for").into_iter().rev();
+        let lines = headers.get_all(HEADER).into_iter().rev();
         let mut hops = lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
         while self.0.iter().any(|network| network.contains(&sender))
             && let Some(earlier) = hops.next().and_then(parse_hop)
@@ -35,6 +37,19 @@ impl TrustedProxies {
             sender = earlier;
         }
         Some(sender)
+    }
+
+    /// The same for a request to a gRPC service.
+    pub fn sender_of<M>(&self, request: &tonic::Request<M>) -> Option<IpAddr> {
+        self.sender(request.metadata().as_ref(), request.extensions().get())
+    }
+}
+
+/// Copies the proxies' header to the metadata of a call within this process, in place of any other value.
+pub fn copy_forwarded_for(headers: &HeaderMap, metadata: &mut HeaderMap) {
+    metadata.remove(HEADER);
+    for line in headers.get_all(HEADER) {
+        metadata.append(HEADER, line.clone());
     }
 }
 

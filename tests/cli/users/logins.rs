@@ -13,6 +13,8 @@ use tonic::Code;
 
 use super::{PASSWORD, add, channel, enable, login, run_as, serve};
 use crate::harness::process::{Node, directory, run_with};
+use crate::harness::wait::SOON;
+use crate::http::wire::send;
 
 #[tokio::test]
 async fn no_token_of_the_old_password_outlives_its_change() {
@@ -110,4 +112,31 @@ fn a_locked_out_operator_gets_back_in_through_a_node() {
     run_with(reset.env("STATEHOUSE_TOKEN", &token), PASSWORD.as_bytes()).ok();
     run_as(&node, &login(&node, "root"), &["user", "list"]).ok();
     run_as(&node, &token, &["user", "list"]).failed(1, &["revoked"]);
+}
+
+#[test]
+fn wrong_passwords_behind_a_trusted_proxy_delay_only_their_sender() {
+    let node = Node::temporary(&["--trusted-proxies", "127.0.0.1", "--etcd", "127.0.0.1:0"]).with_kv();
+    enable(&node);
+    for (sender, port, path, field) in [
+        (1, &node.http, "/v1/login", "user"),
+        (2, &node.http, "/console/api/Users/Login", "user"),
+        (3, &node.etcd[0], "/v3/auth/authenticate", "name"),
+    ] {
+        let attempt = |sender: u8, password: &str| {
+            let forwarded = format!("x-forwarded-for: 192.0.2.{sender}");
+            // A client can write the second header, and no proxy corrects it.
+            let headers = [&*forwarded, "grpc-metadata-x-forwarded-for: 192.0.2.99", "statehouse-console: 1"];
+            send(
+                port,
+                &format!("POST {path}"),
+                &headers,
+                format!(r#"{{"{field}":"root","password":"{password}"}}"#),
+            )
+        };
+        let is_delayed = || matches!(attempt(sender, "wrong horse").status, 429 | 503);
+        SOON.until("the right password is accepted during the other sender's delay", || {
+            is_delayed() && attempt(9, PASSWORD).status == 200 && is_delayed()
+        });
+    }
 }

@@ -9,7 +9,6 @@ use super::{Caller, Refusal, users};
 use crate::access::v1::account_server::Account;
 use crate::access::v1::{AccessChanged, ChangePasswordRequest, RevokeTokensRequest};
 use crate::access::{self, RulesChange, UserRecord};
-use crate::api::socket::ClientInfo;
 use crate::api::{GrpcResult, ServiceContext, refused};
 use crate::error::Error;
 
@@ -28,7 +27,7 @@ impl AccountService {
     /// Needs the present password, because a token must not be enough to get further tokens.
     async fn set_password(&self, request: Request<ChangePasswordRequest>) -> Result<Vec<String>, Error> {
         let (node, name) = (&self.0.node, self.user(&request)?);
-        let address = request.extensions().get::<ClientInfo>().and_then(|client| client.address);
+        let address = self.0.proxies.sender_of(&request);
         let ChangePasswordRequest { present_password, new_password } = request.into_inner();
         node.confirm_rules().await;
         if node.rules().users.get(&name).is_none_or(|user| user.password.is_empty()) {

@@ -158,7 +158,7 @@ impl Users for UsersService {
         if let Some(token) = dev_login::log_in(&self.0, &request).map_err(refused)? {
             return Ok(Response::new(token));
         }
-        let address = request.extensions().get::<ClientInfo>().and_then(|client| client.address);
+        let address = self.0.proxies.sender_of(&request);
         let v1::LoginRequest { user, password, ttl_ms } = request.into_inner();
         let node = &self.0.node;
         audit::note_user(&user);

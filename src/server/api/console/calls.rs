@@ -27,6 +27,7 @@ use tonic::service::Routes;
 use super::guard;
 use super::transcode::{DynamicCodec, http_status};
 use crate::api::auth::Admitting;
+use crate::api::proxies::copy_forwarded_for;
 use crate::api::socket::ClientInfo;
 use crate::api::{CHUNK_BYTES_MAX, OVERHEAD_BYTES, ServiceContext};
 use crate::id::Digest;
@@ -154,6 +155,7 @@ fn grpc_request<M>(head: &Parts, client: ClientInfo, message: M) -> tonic::Reque
     if let Some(token) = head.headers.get(header::AUTHORIZATION) {
         headers.insert(header::AUTHORIZATION, token.clone());
     }
+    copy_forwarded_for(&head.headers, &mut headers);
     let mut extensions = tonic::Extensions::default();
     extensions.insert(client);
     tonic::Request::from_parts(MetadataMap::from_headers(headers), extensions, message)

@@ -10,7 +10,6 @@ use super::context::EtcdContext;
 use super::status::{self, EtcdError};
 use crate::access::{GrantChange, Membership, ROOT, Right, RoleGrant, RoleRecord, RulesChange, UserRecord};
 use crate::api::auth::{Caller, users};
-use crate::api::socket::ClientInfo;
 use crate::api::{GrpcResult, audit};
 use crate::error::Error;
 use crate::kv::messages::ResponseHeader;
@@ -155,7 +154,7 @@ impl Auth for AuthService {
         request: Request<pb::AuthenticateRequest>,
     ) -> GrpcResult<pb::AuthenticateResponse> {
         let node = self.0.node();
-        let address = request.extensions().get::<ClientInfo>().and_then(|client| client.address);
+        let address = self.0.context.proxies.sender_of(&request);
         let pb::AuthenticateRequest { name, password } = request.into_inner();
         audit::note_user(&name);
         let is_confirmed = node.confirm_rules().await;

@@ -43,6 +43,7 @@ use tonic::{Status, Streaming};
 use self::convert::{Messages, to_json};
 use self::health::Check;
 use crate::api::console::transcode::{DynamicCodec, http_status};
+use crate::api::proxies::copy_forwarded_for;
 use crate::api::sites::is_grpc;
 use crate::api::socket::ClientInfo;
 
@@ -172,6 +173,7 @@ fn metadata_of(headers: &HeaderMap) -> Result<MetadataMap, Status> {
         let key = MetadataKey::from_bytes(name.as_bytes()).map_err(|_| odd())?;
         metadata.append(key, MetadataValue::try_from(value.as_bytes()).map_err(|_| odd())?);
     }
+    copy_forwarded_for(headers, metadata.as_mut());
     Ok(metadata)
 }
 

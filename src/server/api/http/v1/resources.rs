@@ -14,6 +14,7 @@ use super::{Admitted, JSON, response};
 use crate::api::auth::users::UsersService;
 use crate::api::grpc::leases::LeasesService;
 use crate::api::grpc::sessions::SessionsService;
+use crate::api::proxies::copy_forwarded_for;
 use crate::error::Error;
 use crate::interface::{Field, Function, Type};
 use crate::proto::v1;
@@ -111,6 +112,7 @@ impl Admitted<'_> {
     /// The request to a service, with the client and its user.
     fn grpc<M>(&self, message: M) -> tonic::Request<M> {
         let mut request = tonic::Request::new(message);
+        copy_forwarded_for(&self.head.headers, request.metadata_mut().as_mut());
         request.extensions_mut().insert(self.connection.client.clone());
         request.extensions_mut().insert(self.caller.clone());
         request
