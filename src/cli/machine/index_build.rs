@@ -29,7 +29,7 @@ pub async fn with_progress<T>(
             tokio::time::sleep(POLL_INTERVAL).await;
             // The change itself reports any failure.
             if let Some(rows) =
-                client.describe_index_build(name, module).await.ok().and_then(|build| build.rows)
+                client.describe_index_build(name, module, false).await.ok().and_then(|build| build.rows)
             {
                 drop(first.take());
                 meter.show(format!("building the indexes of {name}: {rows} rows so far"));

@@ -67,7 +67,7 @@ pub struct RollbackOptions {
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
-    /// Show the effects, and change nothing
+    /// Show the effects, and change nothing; exits with 1 if the rollback would be refused
     #[arg(long, conflicts_with = "index")]
     dry_run: bool,
     /// The most keys to list
@@ -151,7 +151,13 @@ impl RollbackOptions {
         let effects = preview_lines(name, &preview, with_state, description.as_ref());
         if self.dry_run {
             let json = json!({ "preview": preview_json(&preview, with_state), "data_losses": losses });
-            return global.print(json, [effects, lost].concat().join("\n"));
+            global.print(json, [effects, lost].concat().join("\n"))?;
+            anyhow::ensure!(
+                losses.is_empty() || self.accept_data_loss,
+                "the rollback would be refused, because it loses or hides data: change or delete that data, \
+                 or give --accept-data-loss"
+            );
+            return self.check_repetition(&history);
         }
         let asks = with_state && !self.yes;
         let is_terminal = io::stdin().is_terminal();
@@ -173,7 +179,11 @@ impl RollbackOptions {
         }
         let (name, module) = (self.name.clone(), preview.module.clone());
         let request = v1::CompareTablesRequest { name, module, check_data: true, rollback: true };
-        Ok(client.compare_tables(request).await?.unwrap_or_default().data_losses)
+        match client.compare_tables(request).await {
+            // The rollback itself has no limit on the rows that it checks.
+            Err(Error::TooLarge(why)) if !self.dry_run => Ok(vec![format!("the losses are unknown: {why}")]),
+            compared => Ok(compared?.unwrap_or_default().data_losses),
+        }
     }
 
     /// Refuses a rollback that is done already, and announces one that goes further back.
@@ -191,6 +201,7 @@ impl RollbackOptions {
                 module if last.cause == Cause::Guard.name() => {
                     format!("{} goes further back, to {module}", self.command_line(last.index))
                 }
+                _ if self.dry_run => return Ok(()),
                 module => {
                     output::notice(format!(
                         "warning: {name} was already rolled back at index {}, and now goes further back, to \

@@ -225,7 +225,7 @@ impl UpgradeCommand {
             });
         }
         let _progress = Progress::start("planning the indexes, once the leader has compiled the module");
-        client.describe_index_build(&self.name, module).await
+        client.describe_index_build(&self.name, module, !self.no_wait).await
     }
 
     /// The warnings that come before the upgrade.

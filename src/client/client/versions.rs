@@ -51,8 +51,9 @@ impl Client {
         &self,
         name: &str,
         module: &str,
+        check_rows: bool,
     ) -> Result<v1::DescribeIndexBuildResponse, Error> {
-        let message = v1::DescribeIndexBuildRequest { name: name.into(), module: module.into() };
+        let message = v1::DescribeIndexBuildRequest { name: name.into(), module: module.into(), check_rows };
         let call = |channel, message| async move {
             MachinesClient::new(channel).describe_index_build(message).await
         };

@@ -77,7 +77,9 @@ fn a_javascript_field_goes_in_one_line_and_only_a_conversion_by_the_clock_makes_
     assert_has(&upgraded.stderr, &["builds these first", "the upgrade is done"]);
     assert_eq!(run(&node, "call m find Ü499").ok(), "1");
 
-    let third = format!("{second}.withVersion(3, User, (row) => ({{ email: row.email + Date.now() }}))");
+    // Only the last row shows that the conversion reads the clock.
+    let stamp = r#"(row) => (row.email === "ANN" ? { email: row.email + Date.now() } : row)"#;
+    let third = format!("{second}.withVersion(3, User, {stamp})");
     let upgraded = run(&node, &format!("machine upgrade m --module {}", version(&source, &third)));
     assert_has(&upgraded.stderr, &["calls wait for these", "by email, for about 1 s"]);
     assert_has(run(&node, "table list m").ok(), &["not ready"]);

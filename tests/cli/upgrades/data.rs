@@ -100,9 +100,14 @@ fn a_guard_or_rollback_returns_only_to_code_that_reads_the_rows() {
         );
         run(&node, &format!("call m note a {number} text")).ok();
         assert_eq!(fire_guard(&node), returns);
+        assert_eq!(run(&node, "machine rollback m --dry-run").code, 1);
     }
     let parts = ["the previous module has the key", "--accept-data-loss"];
-    assert_has(run(&node, "machine rollback m --dry-run").ok(), &parts);
+    for (options, code) in [("--dry-run", 1), ("--dry-run --accept-data-loss", 0)] {
+        let preview = run(&node, &format!("machine rollback m {options}"));
+        assert_has(preview.text(), &parts);
+        assert_eq!(preview.code, code);
+    }
     run(&node, "machine rollback m").failed(1, &parts);
     run(&node, "machine rollback m --accept-data-loss").ok();
 }

@@ -8,6 +8,7 @@ use serde_json::json;
 use statehouse::{Client, Outcome};
 use tokio::runtime::Runtime;
 
+use super::data::DAMAGE;
 use super::run;
 use crate::harness::process::{Done, Node, assert_has, component, offline, write_file};
 use crate::harness::wait::Wait;
@@ -145,4 +146,23 @@ fn a_field_may_go_once_its_removal_is_declared() {
     upgrade_without_title("titel").failed(1, &["title: the new module lacks this field", "`removed`"]);
     upgrade_without_title("Title").ok();
     upgrade(&node, "lots", "").failed(1, &["that an earlier module left under `title`"]);
+}
+
+#[test]
+fn the_dry_run_of_a_rollback_finds_the_rows_that_refuse_its_indexes() {
+    let node = start("lots");
+    upgrade(&node, "plain-lots", "").ok();
+    run(&node, "table put m lots 650 code=c3").ok();
+    run(&node, "machine rollback m --dry-run").failed(1, &["the same value in a unique index", "rehearse"]);
+    for line in
+        ["table put m lots 650 code=", "table put m lots 3 code=", "machine rollback m --dry-run", DAMAGE]
+    {
+        run(&node, line).ok();
+    }
+    assert_has(run(&node, "machine rollback m --dry-run").text(), &["cannot index a row"]);
+    for (options, code) in [("", 1), (" --accept-data-loss", 0)] {
+        for command in ["machine rollback m --dry-run", "machine rollback m"] {
+            assert_eq!(run(&node, &format!("{command}{options}")).code, code, "{command}{options}");
+        }
+    }
 }

@@ -62,6 +62,8 @@ fn an_upgrade_that_makes_rows_unreadable_needs_force() {
     upgrade(&second).ok();
     wait_no_step(&node);
     let history = run(&node, "machine history m");
+    let preview = run(&node, "machine rollback m --dry-run");
+    assert!(preview.code == 1 && preview.text().contains("cannot read the rows of version 2"), "{preview:?}");
     upgrade(&first).failed(1, &["cannot read the rows of version 2", "--force"]);
     assert_eq!(run(&node, "machine history m").ok(), history.ok());
     upgrade(&format!("{first} --force")).ok();

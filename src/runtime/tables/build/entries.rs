@@ -19,8 +19,8 @@ const UNNAMED: &str = "which `statehouse machine rehearse` names";
 /// The entries of one row.
 pub(super) struct RowEntries {
     /// For each planned index, unless the entry is unknown or too long.
-    keys: Vec<Option<Vec<u8>>>,
-    failure: Option<String>,
+    pub keys: Vec<Option<Vec<u8>>>,
+    pub failure: Option<String>,
 }
 
 /// Returns the entries of a row with this JSON. Without JSON, the stored fields stand in for it. So a look-up
@@ -41,7 +41,7 @@ fn entry_of(table: &TableDescription, index: &IndexDescription, key: &[u8], json
 }
 
 /// The store's key of a row, without the table's name.
-fn own_key<'a>(table: &TableDescription, key: &'a [u8]) -> &'a [u8] {
+pub(super) fn own_key<'a>(table: &TableDescription, key: &'a [u8]) -> &'a [u8] {
     &key[table.stored_name().len() + 1..]
 }
 
@@ -50,7 +50,7 @@ fn shown_key(table: &TableDescription, key: &[u8]) -> String {
 }
 
 /// Whether one of an entry's fields is none, which is never a duplicate.
-fn has_none(index: &IndexDescription, mut fields: &[u8]) -> bool {
+pub(super) fn has_none(index: &IndexDescription, mut fields: &[u8]) -> bool {
     index.types.iter().any(|ty| {
         let json = key::read(ty, &mut fields);
         matches!(ty, RowType::Option(_)) && json.as_deref() == Some("null")

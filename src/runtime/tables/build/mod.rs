@@ -7,15 +7,18 @@
 //! - `plan`: decides which indexes need work; `step`: computes the next step
 //! - `entries`: the entries of rows, and the search for duplicates
 //! - `completion`: the marks, the counts and the row of progress that the library finds
+//! - `survey`: predicts the course of a build, without a write
 
 mod completion;
 mod entries;
 mod plan;
 mod step;
+mod survey;
 
 use std::ops::ControlFlow;
 
 pub use self::plan::{BuildProgress, can_build_ahead};
+pub use self::survey::BuildSurvey;
 use super::{Description, TableDescription};
 use crate::error::{Error, Fault};
 use crate::machine::view::{Span, Table, View};

@@ -1,4 +1,4 @@
-//! Decides which indexes and counts a change of module must build, and describes that to people.
+//! Decides which indexes and counts a change of module must build.
 
 use std::collections::BTreeSet;
 
@@ -6,15 +6,10 @@ use prost::Message;
 use serde_json::Value;
 
 use super::IndexBuilder;
-use crate::error::{Error, Fault};
-use crate::interface::quote;
+use crate::error::Fault;
 use crate::machine::indexing::PROGRESS_KEY;
 use crate::machine::versions::{FollowedRows, IndexBuild, Safeguards, progress_row};
-use crate::machine::view::Table;
 use crate::tables::{Description, IndexDescription, RowType, TableDescription};
-
-/// The rows that a library's own pass indexes in a second, as measured for JavaScript with two indexes.
-const PASS_ROWS_PER_SECOND: u64 = 1_700;
 
 /// The plan of a build, and its position.
 #[derive(Clone, PartialEq, Message)]
@@ -113,7 +108,7 @@ impl IndexBuilder<'_> {
         }))
     }
 
-    fn plan_tables(&self) -> Result<Vec<TableBuild>, Fault> {
+    pub(super) fn plan_tables(&self) -> Result<Vec<TableBuild>, Fault> {
         let migrations =
             serde_json::from_slice(&progress_row(self.view)?.unwrap_or_default()).unwrap_or_default();
         let mut tables = Vec::new();
@@ -151,42 +146,8 @@ impl IndexBuilder<'_> {
         Ok(tables)
     }
 
-    fn lacks_count(&self, table: &TableDescription) -> Result<bool, Fault> {
+    pub(super) fn lacks_count(&self, table: &TableDescription) -> Result<bool, Fault> {
         Ok(table.is_counted && self.get(&table.count_key())?.is_none())
-    }
-
-    /// Names the indexes and counts that are built before the change, and those for which calls must wait
-    /// afterwards. The first rows of each table show the difference.
-    pub fn describe(&self) -> Result<(Vec<String>, Vec<String>), Error> {
-        let (mut ahead, mut afterwards) = (Vec::new(), Vec::new());
-        for mut planned in self.plan_tables()? {
-            let table = self.table(&planned.stored_name);
-            let (name, rows) = (quote(&table.name), self.next_rows(table, &[])?.0);
-            if rows.is_empty() {
-                continue;
-            }
-            self.entries(&mut planned, &rows)?;
-            for index in &planned.indexes {
-                let line = format!("table {name}: the index by {}", index.of(table).fields.join(", "));
-                if index.is_unstable && !index.is_ready {
-                    let (seconds, cause) = (self.pass_seconds(table)?, "reads the time or other rows");
-                    afterwards.push(format!("{line}, for about {seconds} s, because its conversion {cause}"));
-                } else {
-                    ahead.push(line);
-                }
-            }
-            ahead.extend(self.lacks_count(table)?.then(|| format!("table {name}: the count")));
-        }
-        Ok((ahead, afterwards))
-    }
-
-    fn pass_seconds(&self, table: &TableDescription) -> Result<u64, Fault> {
-        let mut rows = 0u64;
-        self.visit(Table::Store, (&table.row_prefix(), &[]), |_, _| {
-            rows += 1;
-            Ok(true)
-        })?;
-        Ok(rows.div_ceil(PASS_ROWS_PER_SECOND))
     }
 }
 

@@ -263,10 +263,11 @@ impl Machines for MachinesService {
         request: Request<v1::DescribeIndexBuildRequest>,
     ) -> GrpcResult<v1::DescribeIndexBuildResponse> {
         let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
-        let v1::DescribeIndexBuildRequest { name, module } = request.into_inner();
+        let v1::DescribeIndexBuildRequest { name, module, check_rows } = request.into_inner();
         caller.check(node, Right::Manage, &name)?;
         let module = self.0.module_digest(&module).await.map_err(refused)?;
-        let (before, afterwards, rows) = node.describe_index_build(&name, module).await.map_err(refused)?;
+        let (before, afterwards, rows) =
+            node.describe_index_build(&name, module, check_rows).await.map_err(refused)?;
         Ok(Response::new(v1::DescribeIndexBuildResponse { before, afterwards, rows }))
     }
 

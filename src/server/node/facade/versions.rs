@@ -63,8 +63,9 @@ impl Node {
         &self,
         machine: &str,
         module: Digest,
+        checks_rows: bool,
     ) -> Result<(Vec<String>, Vec<String>, Option<u64>), Error> {
-        let answer = self.parts.versions.describe_build(machine, module).await?;
+        let answer = self.parts.versions.describe_build(machine, module, checks_rows).await?;
         Ok((answer.ahead, answer.afterwards, answer.visited_rows))
     }
 

@@ -5,6 +5,7 @@ use prost::{Enumeration, Message};
 use crate::machine::outbox::Accounts;
 use crate::machine::versions::Effects;
 use crate::messages::{HistoryEntry, LostKeys, VersionStatus};
+use crate::tables::build::BuildSurvey;
 use crate::tables::compare::Switch;
 
 /// The parameters of [`RpcMethod::Versions`](super::RpcMethod::Versions).
@@ -56,6 +57,9 @@ pub struct BuildQuery {
     pub id: u64,
     #[prost(bool, tag = "7")]
     pub only_describes: bool,
+    /// In a description: the survey of the last answer, to be continued.
+    #[prost(message, optional, tag = "8")]
+    pub survey: Option<BuildSurvey>,
 }
 
 /// The answer to a [`BuildQuery`].
@@ -73,6 +77,8 @@ pub struct BuildAnswer {
     pub afterwards: Vec<String>,
     #[prost(uint64, optional, tag = "5")]
     pub visited_rows: Option<u64>,
+    #[prost(message, optional, tag = "6")]
+    pub survey: Option<BuildSurvey>,
 }
 
 /// Asks for the effects that a change of module would have on a machine's data.

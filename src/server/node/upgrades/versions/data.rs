@@ -163,6 +163,12 @@ impl Versions {
                 losses = self.losses(&self.data_check(&found, other, module, switch).await?).await?;
             }
         }
+        if searches_data && switch == Switch::Rollback {
+            losses.extend(match check.change.is_described() {
+                true => self.check_rollback_build(&check).await?,
+                false => self.losses(&check).await?,
+            });
+        }
         if check.change.next.has_indexes() && !check.builds_ahead {
             index_builds = self.read_data(&check, None).await?.unwrap_or_default().index_builds;
         }
@@ -172,14 +178,41 @@ impl Versions {
     }
 
     /// Describes the indexes that an upgrade to a module builds, and the progress of a build.
-    pub async fn describe_build(&self, name: &str, module: Digest) -> Result<BuildAnswer, Error> {
+    pub async fn describe_build(
+        &self,
+        name: &str,
+        module: Digest,
+        checks_rows: bool,
+    ) -> Result<BuildAnswer, Error> {
         self.modules.find_module(module).await?;
         let found = self.router.find_ready(name).await?;
         let check = self
             .data_check(&found, Some(self.present_module(&found).await?), module, Switch::Upgrade)
             .await?;
         let Some(query) = check.build_query() else { return Ok(BuildAnswer::default()) };
+        if checks_rows {
+            return Ok(Box::pin(self.survey_build(&found, query)).await?.0);
+        }
         Box::pin(self.ask_for_build(&found, BuildQuery { only_describes: true, ..query })).await
+    }
+
+    /// Fails if a rollback could not build its indexes. Returns the losses that an operator can accept.
+    async fn check_rollback_build(&self, check: &DataCheck) -> Result<Vec<String>, Error> {
+        let Some(query) = check.build_query() else { return Ok(Vec::new()) };
+        let (answer, has_duplicates) = Box::pin(self.survey_build(&check.machine, query)).await?;
+        if has_duplicates {
+            return Err(check.refusal(&format!(
+                "two rows have the same value in a unique index of the previous module. {} names them: mend \
+                 them with `statehouse table put` or `table delete`",
+                check.command_line("rehearse", "")
+            )));
+        }
+        if !answer.afterwards.is_empty() {
+            let remedy = format!("Return with {}", check.command_line("upgrade", ""));
+            return Err(check.refusal_for("only an upgrade can build these", &answer.afterwards, &remedy));
+        }
+        let loss = |name: &String| format!("table `{name}`: the previous module cannot index a row");
+        Ok(answer.survey.unwrap_or_default().failed_tables.iter().map(loss).collect())
     }
 
     /// Builds the indexes that a change needs. Returns the id of the build that it depends on, or 0.

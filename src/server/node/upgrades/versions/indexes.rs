@@ -21,7 +21,7 @@ use crate::node::replica::machine::Machine;
 use crate::node::rpc::{BuildAnswer, BuildQuery, RpcMethod, VersionsQuery};
 use crate::node::tables::TableState;
 use crate::tables::Description;
-use crate::tables::build::{BuildProgress, IndexBuilder, can_build_ahead};
+use crate::tables::build::{BuildProgress, BuildSurvey, IndexBuilder, can_build_ahead};
 use crate::tables::compare::{LOSSES_MAX, Schema, Switch};
 use crate::time::Clock;
 
@@ -35,6 +35,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const HELD_ROWS_MAX: u64 = 200;
 /// After this many rounds, rows change faster than they are indexed. Commands then run only between slices.
 const FREE_ROUNDS_MAX: u32 = 8;
+/// A slice of a survey ends at this many hashes, and a whole survey keeps at most that many: 128 MiB.
+const SLICE_HASHES: usize = 100_000;
+const HASHES_MAX: usize = 16 << 20;
 /// No build has this id, so a change of module that names it is refused.
 const OUTDATED: u64 = u64::MAX;
 
@@ -164,6 +167,33 @@ impl Versions {
         }
     }
 
+    /// Has the leader survey all rows. Returns its last answer, and whether a rollback would meet duplicates.
+    pub(super) async fn survey_build(
+        &self,
+        machine: &Machine,
+        query: BuildQuery,
+    ) -> Result<(BuildAnswer, bool), Error> {
+        let (mut query, mut hashes) = (BuildQuery { only_describes: true, ..query }, Vec::new());
+        loop {
+            let mut answer = self.ask_for_build(machine, query.clone()).await?;
+            hashes.append(&mut answer.survey.get_or_insert_default().unique_hashes);
+            if hashes.len() > HASHES_MAX {
+                return Err(Error::TooLarge(format!(
+                    "a preview compares at most {HASHES_MAX} unique values: `statehouse machine rehearse` \
+                     tries the previous module on any number"
+                )));
+            }
+            query.survey = answer.survey.take_if(|survey| !survey.is_done());
+            if query.survey.is_none() {
+                let search = move || {
+                    hashes.sort_unstable();
+                    hashes.windows(2).any(|pair| pair[0] == pair[1])
+                };
+                return Ok((answer, background::blocking("searching for duplicates", search).await?));
+            }
+        }
+    }
+
     async fn ask_leader(&self, machine: &Machine, query: &BuildQuery) -> Result<BuildAnswer, Error> {
         let (group, build) = (machine.record.group, Some(Box::new(query.clone())));
         let query = VersionsQuery { group, build, ..VersionsQuery::default() };
@@ -182,7 +212,7 @@ impl Versions {
     ) -> Result<BuildAnswer, Error> {
         let job = Arc::new(self.build_job(machine, query).await?);
         if job.query.only_describes {
-            return job.run(|_, builder, _| describe(builder)).await;
+            return job.run(|job, builder, _| describe(builder, job.query.survey.clone())).await;
         }
         let (group, mut id) = (job.machine.record.group(), job.query.id);
         let ended = self.take_slice(&job, &mut id).await;
@@ -248,13 +278,22 @@ impl Versions {
     }
 }
 
-fn describe(builder: &IndexBuilder) -> Result<BuildAnswer, Error> {
-    let (mut ahead, mut afterwards) = builder.describe()?;
+/// Begins a survey, or continues one for a while.
+fn describe(builder: &IndexBuilder, survey: Option<BuildSurvey>) -> Result<BuildAnswer, Error> {
+    let (clock, is_begun) = (Clock::start(), survey.is_some());
+    let mut survey = survey.map_or_else(|| builder.begin_survey(), Ok)?;
+    while is_begun && !survey.is_done() {
+        builder.continue_survey(&mut survey)?;
+        if Duration::from_nanos(clock.elapsed_ns()) >= SLICE || survey.unique_hashes.len() >= SLICE_HASHES {
+            break;
+        }
+    }
+    let (mut ahead, mut afterwards) = builder.describe(&survey)?;
     ahead.truncate(LOSSES_MAX);
     afterwards.truncate(LOSSES_MAX);
     let safeguards = Safeguards::read(builder.view)?;
     let visited_rows = safeguards.build().map(|build| BuildProgress::of(build).visited_rows());
-    Ok(BuildAnswer { is_done: true, ahead, afterwards, visited_rows, ..BuildAnswer::default() })
+    Ok(BuildAnswer { id: 0, is_done: true, ahead, afterwards, visited_rows, survey: Some(survey) })
 }
 
 /// The refusal after a step has met a full disk, or the limit on the state.
