@@ -88,3 +88,43 @@ fn a_javascript_field_goes_in_one_line_and_only_a_conversion_by_the_clock_makes_
     let page = run(&node, "table rows m users --index email --limit 1000 --json").json();
     assert_eq!(page["rows"].as_array().unwrap().len(), 501);
 }
+
+#[test]
+#[ignore = "needs Node.js and npm's registry: make test-guests"]
+fn a_javascript_hook_reads_a_new_index_and_only_undeclared_changes_of_rows_are_differences() {
+    const PEOPLE: &str = r#"
+        import { command, onUpgrade, t, table } from "./statehouse/guest.js";
+        const plan = t.enum("plan", ["free", "trial", "paid"]);
+        const Old = t.record("old", { name: t.string, zip: t.u32, plan, note: t.option(t.string) });
+        const New = t.record("new", {
+          first: t.string, zip: t.string, plan: t.enum("tier", ["free", "paid"]), note: t.option(t.string),
+        });
+        const next = ({ name, zip, plan, note }) =>
+          ({ first: name.split(" ")[0], zip: `0${zip}`, plan: plan === "trial" ? "free" : plan, note });
+        export const join = command({}, () => {
+          for (let zip = 0; zip < 250; zip++)
+            people.insert(stored({ name: "A B", zip, plan: zip % 2 ? "paid" : "trial", note: "n" }));
+        });
+        export const people = table("people", t.u32, Old)"#;
+    let node = Node::temporary(&[]);
+    let project = new_typed_project(node.directory(), "js");
+    let deploy_with = |rest: &str| {
+        write_file(&project, "machine.js", format!("{PEOPLE}{rest}"));
+        deploy(&node, &build(&project), &[])
+    };
+    deploy_with(r#".index("plan"); const stored = (row) => row;"#).ok();
+    run(&node, "call m join").ok();
+    let second = |mistake: &str| {
+        deploy_with(&format!(
+            r#".withVersion(2, New, (row) => ({{ ...next(row), {mistake} }})).index("first");
+            const stored = next;
+            export const check = onUpgrade({{}}, () => void [...people.by("first").values({{ limit: 1 }})]);"#
+        ))
+    };
+    for (mistake, finding) in
+        [(r#"plan: "free""#, "! people: 125 rows"), ("note: undefined", "! people: 250 rows")]
+    {
+        assert_has(&second(mistake).stderr, &[finding, "--accept-differences"]);
+    }
+    assert_has(second("").ok(), &["problems 0; 250 of 250 rows"]);
+}

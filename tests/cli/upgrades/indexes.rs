@@ -9,7 +9,7 @@ use statehouse::{Client, Outcome};
 use tokio::runtime::Runtime;
 
 use super::data::DAMAGE;
-use super::run;
+use super::{push_copy, run};
 use crate::harness::process::{Done, Node, assert_has, component, offline, write_file};
 use crate::harness::wait::Wait;
 
@@ -145,7 +145,13 @@ fn a_field_may_go_once_its_removal_is_declared() {
     };
     upgrade_without_title("titel").failed(1, &["title: the new module lacks this field", "`removed`"]);
     upgrade_without_title("Title").ok();
-    upgrade(&node, "lots", "").failed(1, &["that an earlier module left under `title`"]);
+    // Only the previous module is known to mean the same by that name.
+    let other = push_copy(&node, node.directory(), "lots");
+    run(&node, &format!("machine upgrade m --module {other}"))
+        .failed(1, &["that an earlier module left under `title`"]);
+    run(&node, "call m fill 1").ok();
+    run(&node, &format!("machine rehearse m --module {}", component("lots"))).ok();
+    upgrade(&node, "lots", "").ok();
 }
 
 #[test]

@@ -102,6 +102,17 @@ impl SchemaChange {
             .retain(|own| own.effect != Effect::Stale || others.iter().any(|other| stays(own, other)));
     }
 
+    /// Lets the values of the fields return that the present module lists as removed, as a rollback does.
+    pub fn allow_removed_fields(&mut self) {
+        for table in self.present.description.iter().flat_map(|description| &description.tables) {
+            let is_removed = |hazard: &Hazard| {
+                matches!(&hazard.kind, DataKind::Rows { prefix, .. } if *prefix == table.row_prefix())
+                    && hazard.place.rsplit_once(", ").is_some_and(|(_, path)| table.has_removed(path))
+            };
+            self.hazards.retain(|hazard| hazard.effect != Effect::Stale || !is_removed(hazard));
+        }
+    }
+
     /// Whether either module has a description.
     pub fn is_described(&self) -> bool {
         self.present.description.is_some() || self.next.description.is_some()

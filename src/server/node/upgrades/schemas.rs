@@ -3,10 +3,13 @@
 use std::sync::Arc;
 
 use crate::error::Error;
-use crate::id::Digest;
+use crate::id::{ClusterVersion, Digest};
 use crate::machine::versions::History;
+use crate::messages::World;
+use crate::node::local_catalog::LocalCatalog;
 use crate::node::modules::Modules;
 use crate::node::replica::machine::Machine;
+use crate::tables::build::can_build_ahead;
 use crate::tables::compare::{Schema, SchemaChange, Switch};
 
 /// Compares two modules. Without `present`, nothing is assumed about the data.
@@ -23,16 +26,27 @@ pub(super) async fn compare(
     Ok(SchemaChange::new(&present, &schema(modules, next).await?, switch))
 }
 
-/// Lets an upgrade after a rollback of the code use the values that the undone module has written. The
-/// machine must have a replica here.
+/// Whether a change to this module has its indexes built before.
+pub(super) fn builds_ahead(catalog: &LocalCatalog, machine: &Machine, next: &Schema) -> bool {
+    machine.world == World::Stored
+        && catalog.load().version() >= ClusterVersion::INDEX_BUILDS
+        && next.description.as_deref().is_some_and(can_build_ahead)
+}
+
+/// Lets an upgrade after a rollback of the code use the values that the undone module has written, and one
+/// to the previous module the fields that were removed since. The machine must have a replica here.
 pub(super) async fn allow_undone_values(
     modules: &Arc<Modules>,
     machine: &Machine,
+    next: Digest,
     change: &mut SchemaChange,
 ) -> Result<(), Error> {
-    let undone = History::read(&*machine.serving()?.replica.read_state().view)?.undone();
+    let history = History::read(&*machine.serving()?.replica.read_state().view)?;
+    if history.previous() == Some(next) {
+        change.allow_removed_fields();
+    }
     // A restored cluster may lack the module.
-    if let Some(undone) = undone.filter(|undone| modules.module(*undone).is_ok()) {
+    if let Some(undone) = history.undone().filter(|undone| modules.module(*undone).is_ok()) {
         change.allow_values_of(&schema(modules, undone).await?);
     }
     Ok(())

@@ -5,6 +5,7 @@
 
 use std::ops::ControlFlow;
 
+use super::indexes::{self, BuildEnd};
 use super::inputs::{outcome_text, reason_text};
 use super::passes::{self, PassMeter};
 use super::report::{FindingExample, FindingKind, MigrationReport, quote, quote_key};
@@ -19,7 +20,7 @@ use crate::machine::indexing::INDEX_STEP;
 use crate::machine::lease::LeaseCounts;
 use crate::machine::outbox::{self, Entry, Ids, Kind, MIGRATION_STEP, Origin, Step};
 use crate::machine::outcome::Outcome;
-use crate::machine::versions::{PROGRESS_KEYS, progress_row};
+use crate::machine::versions::{CheckedUpgrade, PROGRESS_KEYS, VersionAct, progress_row};
 use crate::machine::view::{Table, View};
 use crate::tables::{IndexProgress, PROGRESS_KEY, index_progress};
 use crate::trial::shadow::{InputRecord, Shadow};
@@ -41,16 +42,47 @@ pub(super) fn run(
     time_ms: u64,
     observe: &Observer,
 ) -> Result<(MigrationReport, Option<Shadow>), Error> {
-    let (applied, mut shadow) = (state.applied, candidate.shadow(state.clone()));
+    let mut shadow = candidate.shadow(state.clone());
+    let mut report = MigrationReport { index: state.applied.index.0, ..MigrationReport::default() };
+    match indexes::build(&mut shadow, candidate, time_ms, observe, &mut report.rows)? {
+        BuildEnd::Complete(build) => migrate((shadow, build), candidate, state, time_ms, observe, report),
+        BuildEnd::Stopped => Ok((MigrationReport { is_partial: true, ..report }, None)),
+        // A build ends at the first faulty row, whereas the library's own pass counts all.
+        BuildEnd::Refused(why) => {
+            shadow = candidate.shadow(state.clone());
+            let (mut report, upgraded) = migrate((shadow, 0), candidate, state, time_ms, observe, report)?;
+            if upgraded.is_none() || !report.has_failed() {
+                report.failure = Some(why);
+            }
+            Ok((report, upgraded))
+        }
+    }
+}
+
+/// Upgrades a copy that has completed a build of indexes, or none if that id is 0.
+fn migrate(
+    (mut shadow, build): (Shadow, u64),
+    candidate: &Candidate,
+    state: &StateAt,
+    time_ms: u64,
+    observe: &Observer,
+    mut report: MigrationReport,
+) -> Result<(MigrationReport, Option<Shadow>), Error> {
+    let (applied, built_bytes) = (state.applied, shadow.kept_bytes());
     let last_id = outbox::summary(&*state.view)?.map_or(0, |summary| summary.last_id);
     let leases = LeaseCounts { last: applied.leases.last + ID_GAP, ..applied.leases };
     let ahead = outbox::write_last_id(&*state.view, last_id + ID_GAP)?;
-    shadow.amend(AppliedState { leases, ..applied }, vec![ahead])?;
+    shadow.amend(AppliedState { leases, ..*shadow.applied() }, vec![ahead])?;
 
-    let mut report = MigrationReport { index: applied.index.0, ..MigrationReport::default() };
     let (module, argument) = (candidate.module.0.to_vec(), candidate.argument.clone());
-    let upgrade = Act::Upgrade(Upgrade { module, argument, ..Upgrade::default() });
-    step(&mut shadow, Operation { user: candidate.user.clone(), ..upgrade.into() }, time_ms, &mut report)?;
+    let upgrade = Upgrade { module, argument, ..Upgrade::default() };
+    let upgrade: Operation = match applied.module.filter(|_| build > 0).map(|present| present.0.to_vec()) {
+        Some(present) => {
+            VersionAct::Upgrade(Box::new(CheckedUpgrade { upgrade, present, tripwire: 0, build })).into()
+        }
+        None => Act::Upgrade(upgrade).into(),
+    };
+    step(&mut shadow, Operation { user: candidate.user.clone(), ..upgrade }, time_ms, &mut report)?;
     if report.failure.is_some() {
         return Ok((report, None));
     }
@@ -58,7 +90,7 @@ pub(super) fn run(
     let is_paused = outbox::summary(&*shadow.view())?.is_some_and(|summary| summary.is_paused);
     let pause = |is_paused| batch_of(Step::Pause(is_paused).into(), time_ms);
     shadow.apply(shadow.applied().index.next(), &pause(false))?;
-    let (fuel, bytes) = (report.fuel, shadow.kept_bytes());
+    let (fuel, bytes) = (report.fuel, shadow.kept_bytes().saturating_sub(built_bytes));
     if run_passes(&mut shadow, candidate, last_id + ID_GAP, observe, &mut report)?.is_break() {
         return Ok((MigrationReport { is_partial: true, ..report }, None));
     }

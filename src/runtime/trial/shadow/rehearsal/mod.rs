@@ -6,6 +6,7 @@
 //!
 //! # Layout
 //! - `migration`: upgrades a shadow, and runs the timers that the upgrade sets; `passes`: their progress
+//! - `indexes`: builds the new indexes first; `conversions`: the changes of rows that a version declares
 //! - `edits`: the writes of `statehouse table`, which are not compared
 //! - `inputs`: compares the records of a batch; `values`: compares two values, field by field
 //! - `queries`: compares the answers to queries; `waiting`: tries timers, replies and ends of leases early
@@ -13,7 +14,9 @@
 //! - `invariants`: runs the machine's invariants on both copies
 //! - `report`: the findings, as `machine rehearse --json` prints them
 
+mod conversions;
 pub mod edits;
+mod indexes;
 mod inputs;
 pub mod invariants;
 mod migration;
@@ -29,6 +32,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub use self::indexes::ReadRowsAt;
 pub use self::queries::QuerySample;
 use self::report::{MigrationReport, RehearsalReport, RowProgress};
 use super::Shadow;
@@ -55,6 +59,8 @@ pub struct Candidate {
     pub is_typed: bool,
     /// The interfaces and descriptions of both modules.
     pub change: SchemaChange,
+    /// Has the new module read rows. `None` if the leader would not build its indexes before the upgrade.
+    pub read_rows: Option<Box<ReadRowsAt>>,
     /// Queries that clients have sent.
     pub queries: Vec<QuerySample>,
     pub invariants: invariants::RehearsedInvariants,

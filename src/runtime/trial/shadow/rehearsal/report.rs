@@ -148,7 +148,8 @@ pub struct RehearsalFinding {
     pub kind: FindingKind,
     /// The function, the table, or the kind of input.
     pub group: String,
-    /// False for values that only gain fields or another encoding, for added keys and for mended crashes.
+    /// False for values that only gain fields or another encoding, or change as a new version declares, for
+    /// added keys and for mended crashes.
     pub is_problem: bool,
     pub count: u64,
     pub lost_fields: BTreeSet<String>,

@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use serde_json::Value;
 
 use super::ModuleComparison;
+use super::conversions::is_declared;
 use super::queries::{self, QuerySample};
 use super::report::{FindingExample, FindingKind, Findings, TriedCalls, quote};
 use super::values::{self, Fields};
@@ -117,7 +118,7 @@ fn sampled_keys(view: &dyn View, table: &TableDescription) -> Result<BTreeSet<St
 }
 
 /// The differences between two rows that may be absent. A renamed or removed field, or a wider type, is
-/// harmless.
+/// harmless, and so are the changes that a new version declares.
 pub(super) fn compare(
     description: Option<&Description>,
     key: &[u8],
@@ -128,6 +129,8 @@ pub(super) fn compare(
     let name = key.split(|byte| *byte == 0).next().and_then(|name| str::from_utf8(name).ok());
     let Some(table) = name.and_then(|name| description?.stored_table(name)) else { return Some(fields) };
     fields.lost.retain(|path| !table.has_removed(path));
+    fields.is_declared = !fields.is_harmless()
+        && before.zip(after).is_some_and(|(before, after)| is_declared(table, before, after));
     let read = |row: Option<&[u8]>| {
         let (version, json) = split_version(row?);
         let mut json = str::from_utf8(json).ok()?.to_owned();

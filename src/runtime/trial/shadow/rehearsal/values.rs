@@ -13,6 +13,8 @@ pub(super) struct Fields {
     pub changed: Vec<String>,
     /// Whether something differs that is not a field.
     is_replaced: bool,
+    /// Whether a new version of the value's table declares all these differences.
+    pub is_declared: bool,
 }
 
 impl Fields {
@@ -21,9 +23,9 @@ impl Fields {
         Fields { is_replaced: true, ..Fields::default() }
     }
 
-    /// Whether the new value has all that the former one had.
+    /// Whether the new value has all that the former one had, or differs as declared.
     pub(super) fn is_harmless(&self) -> bool {
-        !self.is_replaced && self.lost.is_empty() && self.changed.is_empty()
+        self.is_declared || !self.is_replaced && self.lost.is_empty() && self.changed.is_empty()
     }
 
     /// Adds the differences between two values. Returns whether there are any.

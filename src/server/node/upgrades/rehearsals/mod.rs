@@ -24,6 +24,7 @@ use super::schemas;
 use crate::error::Error;
 use crate::id::{ClusterVersion, Digest, NodeId};
 use crate::interface::breaking_changes;
+use crate::machine::view::MemoryView;
 use crate::messages::Consistency;
 use crate::node::background;
 use crate::node::base::Base;
@@ -32,7 +33,7 @@ use crate::node::config::NodeConfig;
 use crate::node::lifecycle::Lifecycle;
 use crate::node::local_catalog::LocalCatalog;
 use crate::node::module_cache::ModuleCache;
-use crate::node::module_cache::components::MachineComponents;
+use crate::node::module_cache::components::{MachineComponents, Pools};
 use crate::node::modules::Modules;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::machine::{Machine, QueryExecutor, memory_bytes_max};
@@ -43,11 +44,12 @@ use crate::node::rpc::{
     RehearsalAnswer, RehearsalCall, RehearsalOrder, RehearsalPoll, RehearsalStep, RpcMethod, RpcResult,
     digest_of,
 };
-use crate::tables::compare::Switch;
+use crate::node::tables::TableState;
+use crate::tables::compare::{Schema, Switch};
 use crate::trial::invariant::INVARIANTS_MAX;
 use crate::trial::shadow::rehearsal::invariants::RehearsedInvariants;
 use crate::trial::shadow::rehearsal::report::RehearsalReport;
-use crate::trial::shadow::rehearsal::{Candidate, QuerySample};
+use crate::trial::shadow::rehearsal::{Candidate, QuerySample, ReadRowsAt};
 use crate::trial::shadow::spill::SpillSpace;
 use crate::wasm::{Budget, GuestSettings};
 
@@ -333,6 +335,32 @@ impl Rehearsals {
         self.known.lock().remove(&number);
     }
 
+    /// Has a module read the rows of a machine's copies.
+    fn row_reader(
+        &self,
+        machine: &Machine,
+        module: Digest,
+        schema: &Schema,
+    ) -> Result<Box<ReadRowsAt>, Error> {
+        let open = machine.serving()?;
+        let state = Mutex::new(TableState {
+            applied: open.replica.read_state().applied,
+            view: Arc::new(MemoryView::default()),
+            module,
+            description: schema.description.clone().unwrap_or_default(),
+            pools: Pools::new(open.components.clone()),
+            budget: self.config.query_budget(),
+        });
+        Ok(Box::new(move |applied, view, table, rows, is_isolated| {
+            let mut state = state.lock();
+            let empty = std::mem::replace(&mut state.view, view);
+            state.applied = applied;
+            let read = state.read_rows(table, rows, is_isolated);
+            state.view = empty;
+            read
+        }))
+    }
+
     async fn run(
         &self,
         state: Arc<RehearsalState>,
@@ -343,7 +371,7 @@ impl Rehearsals {
         let module = digest_of(&module)?;
         let present = machine.serving()?.replica.read_state().applied.module.unwrap_or(machine.module);
         let mut change = schemas::compare(&self.modules, Some(present), module, Switch::Upgrade).await?;
-        schemas::allow_undone_values(&self.modules, &machine, &mut change).await?;
+        schemas::allow_undone_values(&self.modules, &machine, module, &mut change).await?;
         change.names_rows = true;
         let (before, after) = (change.present.interface.clone(), change.next.interface.clone());
         let report = RehearsalReport {
@@ -370,6 +398,10 @@ impl Rehearsals {
         let fuel = settings.query.fuel.saturating_mul(INVARIANT_FUEL_FACTOR);
         let settings = GuestSettings { query: Budget::new(fuel, INVARIANT_TIME), ..settings };
         let larger = MachineComponents::new(self.module_cache.clone(), record.seed_group(), world, settings);
+        let is_built_ahead =
+            present != module && schemas::builds_ahead(&self.catalog, &machine, &change.next);
+        let read_rows =
+            is_built_ahead.then(|| self.row_reader(&machine, module, &change.next)).transpose()?;
         let candidate = Candidate {
             world,
             components: Box::new(move || Box::new(components.clone())),
@@ -378,6 +410,7 @@ impl Rehearsals {
             user,
             is_typed: before.is_some(),
             change,
+            read_rows,
             queries,
             invariants: RehearsedInvariants {
                 queries: invariants,

@@ -173,7 +173,8 @@ impl Versions {
             index_builds = self.read_data(&check, None).await?.unwrap_or_default().index_builds;
         }
         let undone = last_change.as_ref().unwrap_or(&check.change);
-        let is_one_way = undone.indexes_differ() && !self.builds_ahead(&found, &undone.present);
+        let is_one_way =
+            undone.indexes_differ() && !schemas::builds_ahead(&self.catalog, &found, &undone.present);
         Ok(TableComparison { change: check.change, last_change, losses, index_builds, is_one_way })
     }
 
@@ -267,7 +268,7 @@ impl Versions {
         let change = schemas::compare(&self.modules, present, next, switch).await?;
         let (present, next) = (present.map(|present| present.to_string()), next.to_string());
         let query = DataQuery { present, next, switch: switch as i32, cursor: None };
-        let builds_ahead = self.builds_ahead(machine, &change.next);
+        let builds_ahead = schemas::builds_ahead(&self.catalog, machine, &change.next);
         Ok(DataCheck { machine: machine.clone(), query, change, builds_ahead })
     }
 
@@ -405,7 +406,7 @@ impl Versions {
     ) -> Result<DataAnswer, Error> {
         let (present, next) = (query.present.as_deref().map(digest).transpose()?, digest(&query.next)?);
         let mut change = schemas::compare(&self.modules, present, next, query.switch()).await?;
-        schemas::allow_undone_values(&self.modules, &machine, &mut change).await?;
+        schemas::allow_undone_values(&self.modules, &machine, next, &mut change).await?;
         // A module without a description must run to report its versions.
         let asks_module = query.cursor.as_ref().is_some_and(Vec::is_empty)
             && change.next.description.is_none()

@@ -12,17 +12,16 @@ use parking_lot::Mutex;
 
 use super::{Versions, digest};
 use crate::error::Error;
-use crate::id::{ClusterVersion, Digest};
+use crate::id::Digest;
 use crate::machine::versions::{IndexBuild, Safeguards, VersionAct, rolling_back};
-use crate::messages::World;
 use crate::node::background;
 use crate::node::module_cache::components::Pools;
 use crate::node::replica::machine::Machine;
 use crate::node::rpc::{BuildAnswer, BuildQuery, RpcMethod, VersionsQuery};
 use crate::node::tables::TableState;
 use crate::tables::Description;
-use crate::tables::build::{BuildProgress, BuildSurvey, IndexBuilder, can_build_ahead};
-use crate::tables::compare::{LOSSES_MAX, Schema, Switch};
+use crate::tables::build::{BuildProgress, BuildSurvey, IndexBuilder};
+use crate::tables::compare::{LOSSES_MAX, Switch};
 use crate::time::Clock;
 
 /// The leader answers after the step that ends this time.
@@ -130,13 +129,6 @@ impl BuildJob {
 }
 
 impl Versions {
-    /// Whether a change to this module has its indexes built before.
-    pub(super) fn builds_ahead(&self, machine: &Machine, next: &Schema) -> bool {
-        machine.world == World::Stored
-            && self.catalog.load().version() >= ClusterVersion::INDEX_BUILDS
-            && next.description.as_deref().is_some_and(can_build_ahead)
-    }
-
     /// Has the leader work on a request until it is done. The change of module should follow at once.
     pub(super) async fn ask_for_build(
         &self,
