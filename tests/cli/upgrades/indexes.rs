@@ -1,5 +1,6 @@
 //! Indexes that the host builds before a change of module. The test of the whole system adds failovers.
 
+use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,7 +11,7 @@ use tokio::runtime::Runtime;
 
 use super::data::DAMAGE;
 use super::{push_copy, run};
-use crate::harness::process::{Done, Node, assert_has, component, offline, write_file};
+use crate::harness::process::{Done, Node, Process, assert_has, component, offline, write_file};
 use crate::harness::wait::Wait;
 
 const WAIT: Wait = Wait::up_to(Duration::from_secs(120)).every_ms(100);
@@ -171,4 +172,85 @@ fn the_dry_run_of_a_rollback_finds_the_rows_that_refuse_its_indexes() {
             assert_eq!(run(&node, &format!("{command}{options}")).code, code, "{command}{options}");
         }
     }
+}
+
+/// Returns a node with 3,500 lots, which has restarted in the middle of a build for the module that is
+/// returned too. Rows have changed since, before and behind the build's position.
+fn with_unfinished_build() -> (Node, String) {
+    let (mut node, runtime) = (start("plain-lots"), Runtime::new().unwrap());
+    for count in [700, 700, 700, 701] {
+        run(&node, &format!("call m fill {count}")).ok();
+    }
+    let module = run(&node, &format!("module push {}", component("lots"))).ok().to_owned();
+    for _ in 0..20 {
+        let is_building = |node: &Node| {
+            runtime.block_on(async {
+                let client = Client::new([&node.client]).unwrap();
+                client
+                    .describe_index_build("m", &module, false)
+                    .await
+                    .unwrap()
+                    .rows
+                    .is_some_and(|rows| (1..3_000).contains(&rows))
+            })
+        };
+        let mut command = node.command(["machine", "upgrade", "m", "--module", &module]);
+        let mut upgrade = Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null()));
+        WAIT.every_ms(1)
+            .until("the build has begun", || is_building(&node) || upgrade.0.try_wait().unwrap().is_some());
+        drop(upgrade);
+        node = node.kill_and_restart(&[]);
+        if is_building(&node) {
+            for line in ["call m resell 2 ann", "call m resell 3492 ann", "call m remove 12"] {
+                run(&node, line).ok();
+            }
+            return (node, module);
+        }
+        run(&node, &format!("machine upgrade m --module {module}")).ok();
+        run(&node, "machine rollback m").ok();
+    }
+    panic!("no build was interrupted");
+}
+
+#[track_caller]
+fn assert_is_indexed(node: &Node) {
+    assert_eq!(run(node, "call m by-seller ann").ok(), r#"["2","3492"]"#);
+    assert_eq!(run(node, "call m by-seller s2").ok().split(',').count(), 347);
+    assert_has(run(node, "call m count").ok(), &["3500"]);
+}
+
+#[test]
+fn an_unfinished_build_goes_on_after_a_restore_and_does_not_mislead_the_library() {
+    let ((node, module), restored) = (with_unfinished_build(), Node::temporary(&[]));
+    let backup = node.directory().join("backup").display().to_string();
+    run(&node, &format!("backup {backup}")).ok();
+    run(&restored, &format!("restore {backup}")).ok();
+    run(&restored, "call m resell 3 bob").ok();
+    run(&restored, &format!("machine rehearse m --module {}", component("lots"))).ok();
+    upgrade(&restored, "lots", "").ok();
+    assert_is_indexed(&restored);
+    await_entries(&restored, 7_000);
+
+    run(&node, &format!("machine upgrade m --module {module} --no-wait")).ok();
+    run(&node, "table list m --wait").ok();
+    assert_is_indexed(&node);
+}
+
+#[test]
+fn a_full_disk_ends_a_build_by_name_and_frees_its_entries() {
+    let (node, module) = with_unfinished_build();
+    let settings =
+        write_file(node.directory(), "full.toml", "storage.disk_free_bytes_min = 1000000000000000");
+    let (node, line) =
+        (node.kill_and_restart(&["--config", &settings]), format!("machine upgrade m --module {module}"));
+    WAIT.until("the disk counts as full", || run(&node, "call m remove 12").stderr.contains("is full"));
+    let refused = run(&node, &line);
+    assert_eq!(refused.code, 1);
+    assert_has(&refused.stderr, &["was not upgraded", "no room for the new indexes", "is full"]);
+    await_entries(&node, 0);
+
+    let node = node.kill_and_restart(&[]);
+    run(&node, &line).ok();
+    assert_is_indexed(&node);
+    await_entries(&node, 7_000);
 }
