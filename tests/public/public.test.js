@@ -142,7 +142,7 @@ it("serves a page and its live queries with its own certificate and HTTP/2", asy
   await page.context().close();
 });
 
-it("passes a large command through nginx, and the node's refusal of a larger one", async () => {
+it("passes a large command or token through nginx, and the node's refusal of a larger one", async () => {
   const page = await visit(await startNginx((text) => text));
   const send = (bytes) =>
     window.desk.setMode({ mode: "x".repeat(bytes) }).then(
@@ -156,6 +156,11 @@ it("passes a large command through nginx, and the node's refusal of a larger one
   ]) {
     assert.equal(await page.evaluate(send, bytes), result);
   }
+  const reasonForToken = async (bytes) => {
+    const headers = { authorization: `Bearer ${"x".repeat(bytes)}` };
+    return (await (await fetch("/v1/machines/desk/calls", { headers })).json()).reason;
+  };
+  assert.equal(await page.evaluate(reasonForToken, 16_000), "UNAUTHENTICATED");
   await broadcast([page], "proxied");
   await page.context().close();
 });
