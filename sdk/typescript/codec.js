@@ -306,9 +306,9 @@ function refuseProperty(value, container, indexes, remedy) {
  * @param {unknown} found
  * @param {Map<unknown, Member>} known
  */
-function unknown(noun, found, known) {
+function unknown(noun, found, known, remedy = "") {
   const names = known.size === 0 ? "there are none" : `expected one of ${[...known.keys()].join(", ")}`;
-  return new CodecError(`unknown ${noun} ${show(found)}: ${names}`);
+  return new CodecError(`unknown ${noun} ${show(found)}: ${names}${remedy}`);
 }
 
 /**
@@ -743,8 +743,11 @@ export function objectCodec(members, expected, noun) {
   const refuseUnknown = (object, known) => {
     const keys = Object.keys(object);
     for (let at = 0; at < keys.length; at++) {
-      if (!known.has(keys[at]) && !(isWritingOutput && optionalKeys.has(keys[at])))
-        throw unknown(noun, keys[at], known);
+      if (known.has(keys[at]) || (isWritingOutput && optionalKeys.has(keys[at]))) continue;
+      // Unlike an answer, a row may be the only copy of the value.
+      const isSpread = isWritingRow && optionalKeys.has(keys[at]);
+      const remedy = ". A spread brings this optional field once it has a value: declare it, or leave it out";
+      throw unknown(noun, keys[at], known, isSpread ? remedy : "");
     }
   };
   return {

@@ -373,3 +373,11 @@ test("a spread into an answer or an event works whether or not an optional field
   }
   assert.throws(() => host.call(misspelt), /unknown field "subscripton"/);
 });
+
+test("a spread into a row never loses a value, and its failure names the cause", () => {
+  const users = table("users", t.u32, t.record("user", { name: t.string }));
+  const args = { name: t.string, phone: t.option(t.string) };
+  const join = command({ args }, (user) => users.set(1, { ...user }));
+  const call = () => new TestHost({ users, join }).call(join, { name: "a", phone: "1" });
+  assert.throws(call, /unknown field "phone".*A spread brings this optional field/);
+});
