@@ -2,6 +2,7 @@
 
 mod clients;
 mod freshness;
+mod halts;
 mod histories;
 mod phones;
 mod stream;
