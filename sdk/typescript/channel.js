@@ -2,6 +2,7 @@
 
 import { Scope } from "./abort.js";
 import { Problem, problemOf } from "./connection.js";
+import { ENCODINGS, unpack } from "./encodings.js";
 import { parse } from "./json.js";
 import { openSocket } from "./socket.js";
 import { messages } from "./watch.js";
@@ -9,7 +10,11 @@ import { messages } from "./watch.js";
 /** @import { Exchange } from "./connection.js" */
 /** @import { Json } from "./json.js" */
 
-/** @typedef {{id: string, hash: string, status: number, body?: Json}} WireAnswer */
+/**
+ * A large answer has `data` in place of `body`, and the channel adds `unpacked`. With `base`, that is a patch.
+ * @typedef {{id: string, hash: string, status: number, body?: Json, data?: string, gzip?: boolean, base?: string,
+ *   unpacked?: Uint8Array}} WireAnswer
+ */
 /** @typedef {{position: string, index: string, answers: WireAnswer[]}} Message */
 
 /**
@@ -44,7 +49,16 @@ function overSocket(socket, { scope, token, partBytes }, receive, onBytes) {
   let request = 0;
   let parts = "";
   const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
-  socket.onclose = () => scope.abort(new Error("the socket was closed"));
+  /** Decompression is asynchronous, and messages must keep their order. */
+  let handled = Promise.resolve();
+  /** @param {string} text */
+  const handle = async (text) => {
+    const message = Object(parse(text, ENVELOPES));
+    if (message.problem) throw problemOf(JSON.stringify(message.problem), 200);
+    await unpack(message.answers);
+    if (message.request === request && !scope.aborted) receive(message);
+  };
+  socket.onclose = () => handled.then(() => scope.abort(new Error("the socket was closed")));
   socket.onmessage = ({ data }) => {
     if (scope.aborted) return;
     onBytes();
@@ -52,19 +66,14 @@ function overSocket(socket, { scope, token, partBytes }, receive, onBytes) {
       parts += decoder.decode(data);
       return;
     }
-    try {
-      const message = Object(parse(parts + data, ENVELOPES));
-      parts = "";
-      if (message.problem) throw problemOf(JSON.stringify(message.problem), 200);
-      if (message.request === request) receive(message);
-    } catch (error) {
-      scope.abort(error);
-    }
+    const text = parts + data;
+    parts = "";
+    handled = handled.then(() => handle(text)).catch((error) => scope.abort(error));
   };
+  // A node that refuses the first of these refuses both.
+  const options = partBytes ? { "part-bytes": partBytes, encodings: ENCODINGS } : {};
   return (members) =>
-    socket.send(
-      `{${members},${JSON.stringify({ request: ++request, token, "part-bytes": partBytes }).slice(1)}`,
-    );
+    socket.send(`{${members},${JSON.stringify({ request: ++request, token, ...options }).slice(1)}`);
 }
 
 /**
@@ -89,7 +98,10 @@ function overHttp(exchange, receive, onBytes) {
         // While the former stream was open, the node could reuse its answers.
         former?.abort();
         former = undefined;
-        if (event === undefined) receive(Object(parse(data, ENVELOPES)));
+        if (event !== undefined) continue;
+        const message = Object(parse(data, ENVELOPES));
+        await unpack(message.answers);
+        if (latest === scope && !scope.aborted) receive(message);
       }
       throw new Problem("UNAVAILABLE", "the node ended the stream", true);
     } catch (error) {

@@ -486,13 +486,13 @@ function decodeAnswer({ name, returns }, bytes, applied) {
  * @param {Signature<any, R>} signature
  * @param {import("./channel.js").WireAnswer} answer
  */
-function decodeLive({ name, returns, throws }, { status, body = null }) {
+function decodeLive({ name, returns, throws }, { status, body = null, unpacked }) {
   if (status !== 200) {
     const error = typedError(problemOf(JSON.stringify(body), status), throws, body);
     throw error instanceof Problem ? publicError(error, false) : error;
   }
   try {
-    return returns.read(body, "answer");
+    return returns.read(unpacked ? parse(fromUtf8(unpacked)) : body, "answer");
   } catch (cause) {
     throw badAnswer(within(`${name}: answer`, cause), "no");
   }

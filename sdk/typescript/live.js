@@ -1,8 +1,10 @@
 // Live queries: equal ones share a subscription, and all subscriptions of a client share a stream.
 
 import { Scope } from "./abort.js";
+import { applyPatch } from "./encodings.js";
 import { StatehouseError } from "./errors.js";
 import { toUtf8 } from "./json.js";
+import { keepUnchanged } from "./sharing.js";
 import { Stream } from "./stream.js";
 
 /** @import { WireAnswer } from "./channel.js" */
@@ -43,6 +45,11 @@ export class Subscription {
   stream;
   /** @type {string | undefined} */
   #hash;
+  /**
+   * The exact bytes of a large answer, which the next patch refers to.
+   * @type {Uint8Array | undefined}
+   */
+  #base;
   #key;
   #decode;
 
@@ -60,19 +67,32 @@ export class Subscription {
 
   /** The call's JSON in a request. */
   call() {
-    return `{${this.#key},${JSON.stringify({ id: this.id, hash: this.#hash }).slice(1)}`;
+    return `{${this.#key},${JSON.stringify({ id: this.id, hash: this.#hash || undefined }).slice(1)}`;
+  }
+
+  /**
+   * Replaces a patch with the whole answer. If it does not fit, returns false, and the next request has no hash.
+   * @param {WireAnswer} answer
+   */
+  expand(answer) {
+    if (answer.base === undefined || !answer.unpacked) return true;
+    const whole = answer.base === this.#hash && this.#base && applyPatch(this.#base, answer.unpacked);
+    if (whole) answer.unpacked = whole;
+    else this.#hash &&= "";
+    return Boolean(whole);
   }
 
   /** @param {WireAnswer | undefined} answer A message leaves out an answer that has not changed. */
   accept(answer) {
     if (!answer || answer.hash === this.#hash) return this.setStale(false);
     try {
-      this.state = { value: this.#decode(answer), error: undefined, isLoading: false, isStale: false };
+      const value = keepUnchanged(this.state.value, this.#decode(answer));
+      this.state = { value, error: undefined, isLoading: false, isStale: false };
     } catch (error) {
       if (!(error instanceof StatehouseError)) throw error;
       this.state = { value: undefined, error, isLoading: false, isStale: false };
     }
-    this.#hash = answer.hash;
+    [this.#hash, this.#base] = [answer.hash, answer.unpacked];
   }
 
   /** @param {StatehouseError} error */
@@ -89,7 +109,7 @@ export class Subscription {
 
   /** @param {Stream} [stream] The stream that goes on with this call, if any. */
   forget(stream) {
-    [this.state, this.#hash, this.stream] = [LOADING, undefined, stream];
+    [this.state, this.#hash, this.#base, this.stream] = [LOADING, undefined, undefined, stream];
   }
 
   notify() {

@@ -1,6 +1,7 @@
 // A growing list of live pages. Each page ends where the next begins, so no row is lost or repeated between them.
 
 import { StatehouseError } from "./errors.js";
+import { keepUnchanged } from "./sharing.js";
 
 /** @import { LiveQuery } from "./live.js" */
 
@@ -58,6 +59,11 @@ export class LivePages {
    * @type {unknown[]}
    */
   #seen = [];
+  /**
+   * For each row of the pages, the equal object that is shown.
+   * @type {Map<R, R>}
+   */
+  #shown = new Map();
 
   /** @param {PageQuery<R>} queryOf */
   constructor(queryOf) {
@@ -90,6 +96,7 @@ export class LivePages {
 
   #clear() {
     for (const page of this.#pages.splice(0)) page.stop();
+    this.#shown.clear();
     [this.state, this.#wantsMore, this.#seen, this.#rounds] = [NO_PAGES, false, [], 0];
   }
 
@@ -124,7 +131,7 @@ export class LivePages {
     const isStale = states.some((state) => state.isStale);
     const hasAnswers = states.every(({ value }) => value);
     if (hasAnswers && !pages.some((page) => page.through && nextOf(page))) {
-      const rows = states.flatMap(({ value }) => value?.rows ?? []);
+      const rows = this.#keepRows(states.flatMap(({ value }) => value?.rows ?? []));
       const hasMore = pages.some(nextOf);
       this.#wantsMore &&= hasMore;
       this.#rounds = 0;
@@ -134,6 +141,21 @@ export class LivePages {
       this.state = { ...this.state, isLoading, isStale: isStale || this.#rounds > 1 };
     }
     if (hasAnswers) this.#adjust();
+  }
+
+  /**
+   * Keeps the objects of rows that have moved to another page, as all do when their page is split.
+   * @param {R[]} rows
+   */
+  #keepRows(rows) {
+    const [shown, present] = [this.#shown, new Set(rows)];
+    const gone = [...shown].filter(([row]) => !present.has(row));
+    const added = rows.filter((row) => typeof row === "object" && !shown.has(row));
+    const former = gone.map(([, object]) => object);
+    const kept = keepUnchanged(former, added);
+    for (const [row] of gone) shown.delete(row);
+    for (const [at, row] of added.entries()) shown.set(row, kept[at] ?? row);
+    return rows.map((row) => shown.get(row) ?? row);
   }
 
   /** Splits the pages that have overflowed or are to get a successor, and joins those that have become empty. */

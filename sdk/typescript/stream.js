@@ -3,6 +3,7 @@
 import { Scope, sleep, until } from "./abort.js";
 import { openChannel } from "./channel.js";
 import { Attempts, SILENCE_MS, abortWithNetwork, finalError } from "./connection.js";
+import { ENCODINGS } from "./encodings.js";
 import { StatehouseError } from "./errors.js";
 
 /** @import { Channel, Message } from "./channel.js" */
@@ -205,7 +206,8 @@ export class Stream {
     await this.#connection
       .askForToken(attempts, this.#user.isRefused)
       .finally(() => (this.#isAsking = false));
-    const exchange = await this.#connection.prepare(attempts, { method: "POST", path: this.#path });
+    const headers = { "Statehouse-Encodings": ENCODINGS };
+    const exchange = await this.#connection.prepare(attempts, { method: "POST", path: this.#path, headers });
     const { scope } = exchange;
     /** @type {ReturnType<typeof setTimeout> | undefined} */
     let overdue;
@@ -264,6 +266,9 @@ export class Stream {
   /** @param {Message} message */
   #receive({ position, index, answers }) {
     const byId = new Map(answers.map((answer) => [answer.id, answer]));
+    // Before any state changes, so that a failure leaves the answers of one index.
+    const misfits = answers.filter((answer) => this.subscriptions.get(answer.id)?.expand(answer) === false);
+    if (misfits.length > 0) throw new Error("a patch does not fit the last answer");
     [this.#position, this.#index, this.#refusals, this.#overruns] = [position, BigInt(index), 0, 0];
     this.#failure = undefined;
     if (this.#stage === "sent") this.#userCheckedAt = performance.now();

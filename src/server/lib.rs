@@ -9,6 +9,7 @@ pub mod bindings;
 pub mod catalog;
 pub mod config;
 pub mod fd_limit;
+mod gzip;
 mod http_client;
 pub mod net;
 pub mod node;

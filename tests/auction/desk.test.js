@@ -1,7 +1,7 @@
 // Drives the page of ./desk: a switch of organization, a phone's connection, and endless scrolling.
 
 import assert from "node:assert/strict";
-import { generateKeyPairSync, sign } from "node:crypto";
+import { generateKeyPairSync, randomBytes, sign } from "node:crypto";
 import * as fs from "node:fs";
 import { after, afterEach, before, it } from "node:test";
 
@@ -104,8 +104,10 @@ it("367 kB go up and down at 400 kbit/s, each in one attempt", async () => {
   page.on("request", (request) => attempts.push(request.url().split("/").at(-1)));
   page.on("websocket", () => attempts.push("socket"));
   link.bytesPerMs = 50;
-  await page.evaluate(() => desk.add({ ranks: [2], title: "x".repeat(367_000) }));
-  await see(page, /top: x+;/);
+  // Compression takes only a quarter off.
+  const title = `large ${randomBytes(367_000).toString("base64")}`.slice(0, 367_000);
+  await page.evaluate((title) => desk.add({ ranks: [2], title }), title);
+  await see(page, "top: large");
   const read = async () => (await desk.list({ cursor: "", limit: 1 })).rows[0][1].title.length;
   assert.deepEqual([await page.evaluate(read), attempts], [367_000, ["add", "list"]]);
 });
@@ -123,6 +125,40 @@ it("a dead connection and a lost network show as stale, and the page recovers", 
     await set(false);
     await see(page, `top: ${title};`);
   }
+});
+
+it("one edited row of 1,000 takes under 1 kB, and the others stay the same objects", async () => {
+  const { page, link } = await open("wayne", [...Array(1000).keys()]);
+  const bob = colleague("wayne");
+  const ids = (await rowsOf("wayne")).map(([id]) => id);
+  await page.evaluate(() => {
+    window.all = desk.live.list({ cursor: "", limit: 2000 });
+    all.subscribe(() => {});
+  });
+  const settle = async () => {
+    const table = JSON.stringify(await rowsOf("wayne"));
+    await page.waitForFunction((table) => JSON.stringify(all.state.value?.rows) === table, table);
+  };
+  await page.waitForFunction(() => document.querySelector("footer").offsetTop > innerHeight);
+  await settle();
+  for (const [edit, expected] of [
+    [() => bob.move({ ids: [ids[300]], rank: 7 }), 1],
+    [() => bob.add({ ranks: [500], title: "né €" }), 1],
+    [() => bob.move({ ids: [ids[600]] }), 0],
+  ]) {
+    await page.evaluate(() => void Object.assign(window, { former: new Set(all.state.value.rows) }));
+    link.receivedBytes = 0;
+    await edit();
+    await settle();
+    assert.ok(link.receivedBytes < 1000, `${link.receivedBytes} bytes`);
+    const countNew = () => all.state.value.rows.filter((row) => !former.has(row)).length;
+    assert.equal(await page.evaluate(countNew), expected);
+  }
+  // The first page is full, so a new row splits it.
+  await page.evaluate(() => rendered.clear());
+  await bob.add({ ranks: [990], title: "inserted" });
+  await see(page.locator("ol"), "inserted");
+  assert.equal(await page.evaluate(() => rendered.size), 1);
 });
 
 it("a list scrolls through 1,000 changing rows and an upgrade, and equals the table", async () => {

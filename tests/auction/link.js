@@ -9,7 +9,7 @@ const PART_BYTES = 2500;
 
 /** All connections share `bytesPerMs` in each direction. While `isDown`, their bytes are lost without a sign. */
 export async function startLink(port) {
-  const link = { bytesPerMs: Infinity, isDown: false };
+  const link = { bytesPerMs: Infinity, isDown: false, receivedBytes: 0 };
   const [up, down] = [{ freeAt: 0 }, { freeAt: 0 }];
   const server = createServer((near) => {
     const far = connect(port, "127.0.0.1");
@@ -21,6 +21,7 @@ export async function startLink(port) {
           const part = chunk.subarray(at, at + PART_BYTES);
           direction.freeAt = Math.max(direction.freeAt, Date.now()) + part.length / link.bytesPerMs;
           if (direction.freeAt > Date.now()) await sleep(direction.freeAt - Date.now());
+          if (direction === down) link.receivedBytes += part.length;
           yield part;
         }
       }

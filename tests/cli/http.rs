@@ -4,6 +4,7 @@ mod access;
 mod batch;
 mod callers;
 mod cluster;
+mod compression;
 mod console;
 mod dev_login;
 mod http2;

@@ -62,6 +62,8 @@ type liveCall struct {
 	answer      *liveAnswer
 	failed      *Error
 	changed     signal
+	// needsWhole is set after a patch that did not fit.
+	needsWhole bool
 }
 
 type liveAnswer struct {
@@ -70,6 +72,10 @@ type liveAnswer struct {
 	Hash, Body json.RawMessage
 	Status     int
 	Bytes      []byte
+	// Data replaces Body and Bytes in a large answer. With Base, it arrives as a patch of the answer with that hash.
+	Data []byte
+	Gzip bool
+	Base json.RawMessage
 }
 
 type liveMessage struct {
@@ -230,14 +236,15 @@ func (f *feed) nextRequest() ([]*liveCall, request) {
 	encoded := make([]string, len(calls))
 	for at, call := range calls {
 		known := ""
-		if call.answer != nil {
+		if call.answer != nil && !call.needsWhole {
 			known = `,"hash":` + string(call.answer.Hash)
 		}
 		encoded[at] = fmt.Sprintf(`{"id":%q,%s%s}`, call.id, call.members, known)
 	}
 	return calls, request{
-		method: http.MethodPost, path: f.client.path("-/live"), header: http.Header{"Accept": {"text/event-stream"}},
-		body: []byte(`{"calls":[` + strings.Join(encoded, ",") + "]}"),
+		method: http.MethodPost, path: f.client.path("-/live"),
+		header: http.Header{"Accept": {"text/event-stream"}, "Statehouse-Encodings": {"patch, gzip"}},
+		body:   []byte(`{"calls":[` + strings.Join(encoded, ",") + "]}"),
 	}
 }
 
@@ -321,6 +328,17 @@ func (f *feed) apply(m message) *Error {
 	answers := map[string]*liveAnswer{}
 	for _, answer := range parsed.Answers {
 		answers[answer.ID] = answer
+	}
+	// All are decoded before any changes, so that a failure leaves the answers of one index.
+	fits := true
+	for _, call := range f.calls {
+		if answer := answers[call.id]; answer != nil {
+			call.needsWhole = !answer.unpack(call.answer)
+			fits = fits && !call.needsWhole
+		}
+	}
+	if !fits {
+		return &Error{Reason: ReasonBadResponse, Detail: "a live answer is damaged, or does not fit the last one", retry: true}
 	}
 	for _, call := range f.calls {
 		if answer := answers[call.id]; answer != nil {

@@ -1,7 +1,9 @@
 package client_test
 
 import (
+	"compress/gzip"
 	"context"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -204,5 +206,29 @@ func TestALostStreamIsStaleAndLeavesItsNodeEvenIfCallsHaveReturnedThere(t *testi
 	}
 	if wasStale || !answers.IsStale() {
 		t.Errorf("stale before the loss: %v, and after it: %v", wasStale, answers.IsStale())
+	}
+}
+
+func TestAPatchChangesTheLastAnswerAndOneThatDoesNotFitCausesAWholeAnswer(t *testing.T) {
+	c, requests := liveNode(t, client.Config{})
+	s, r := total(t, c, 1), <-requests
+	send := func(hash, members, data string) {
+		r.blocks <- fmt.Sprintf(`data: {"index":"1","answers":[{"id":"1","hash":%q,"status":200,%s,"data":%q}]}`,
+			hash, members, base64.StdEncoding.EncodeToString([]byte(data)))
+	}
+	var compressed strings.Builder
+	writer := gzip.NewWriter(&compressed)
+	io.WriteString(writer, `"1234"`)
+	writer.Close()
+	const patch = "\x00\x00\x00\x00\x03\x00\x00\x00\x02\x00\x00\x009\""
+	for _, bad := range [][2]string{{"a", patch}, {"b", patch[:13]}, {"b", patch[:5]}, {"b", "\x09" + patch[1:]}} {
+		send("a", `"gzip":true`, compressed.String())
+		wantAnswer(t, s.Next, 1234)
+		send("b", `"base":"a"`, patch)
+		wantAnswer(t, s.Next, 129)
+		send("c", fmt.Sprintf(`"base":%q`, bad[0]), bad[1])
+		if r = <-requests; r.Calls[0].Hash != "" {
+			t.Fatal(r.Calls)
+		}
 	}
 }

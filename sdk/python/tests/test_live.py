@@ -1,9 +1,12 @@
 """Live queries against mock nodes whose streams the test writes."""
 
 import asyncio
+import base64
 import contextlib
+import gzip
 import json
 import queue
+import struct
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -170,3 +173,26 @@ def test_a_subscription_at_a_silent_node_is_stale_and_moves(
             other = next(streams)
         assert (answers.latest(), answers.is_stale) == (1, True)
         assert other.handler.server is not silent.handler.server
+
+
+def test_a_patch_changes_the_last_answer_and_one_that_does_not_fit_causes_a_whole_answer(
+    counter: Counter, streams: Iterator[Stream]
+) -> None:
+    def send(data: bytes, **members: object) -> None:
+        answer = {"id": "1", "status": 200, "data": base64.b64encode(data).decode(), **members}
+        stream.write(f"data: {json.dumps({'index': '1', 'answers': [answer]})}\n\n")
+
+    answers, patch = subscribe(counter), struct.pack("<III", 0, 3, 2) + b'9"'
+    for base, bad in [("a", patch), ("b", patch[:-1]), ("b", patch[:5]), ("b", b"\x09" + patch[1:])]:
+        stream = next(streams)
+        assert (stream.hashes, stream.handler.headers["Statehouse-Encodings"]) == ({"1": None}, "patch, gzip")
+        send(gzip.compress(b'"1234"'), hash="a", gzip=True)
+        assert next(answers) == 1234
+        send(patch, hash="b", base="a")
+        assert next(answers) == 129
+        send(bad, hash="c", base=base)
+    # An older node's answer does not have the exact bytes.
+    stream = next(streams)
+    stream.answer(1, 200, "1234")
+    send(patch, hash="b", base="h1")
+    assert (next(streams).hashes, answers.latest()) == ({"1": None}, 1234)

@@ -5,6 +5,7 @@ import { EventEmitter, on } from "node:events";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
+import { gzipSync } from "node:zlib";
 
 import { Client, Signature, t } from "../client.js";
 
@@ -463,6 +464,7 @@ it("a page takes answers in parts unless a node refuses that, and notices a new 
     await pass(3);
   }
   write('"position":"p","index":"1","answers":[{"id":"1","hash":"h","status":200,"body":"7"}]}');
+  await nextTurn();
   assert.equal(query.state.value, 7n);
 
   page.emit("online");
@@ -550,4 +552,38 @@ it("a long command leaves a silent node, and then gets time for a slow upload", 
   assert.equal(slow.signal.aborted, false);
   slow.reply(1);
   assert.equal(await saving, 1);
+});
+
+it("a patch changes the last answer, and one that does not fit causes a whole answer", async (context) => {
+  const { follow, next } = mock(context);
+  const query = follow(1);
+  let stream;
+  const send = (bytes, members) => {
+    const answers = [{ id: "1", status: 200, data: Buffer.from(bytes).toString("base64"), ...members }];
+    stream.write(`data: ${JSON.stringify({ position: "p", index: "1", answers })}\n\n`);
+  };
+  const patch = Buffer.from('\0\0\0\0\x03\0\0\0\x02\0\0\x009"');
+  const seen = [];
+  query.subscribe(({ value }) => value !== seen.at(-1) && seen.push(value));
+  for (const [base, bad] of [
+    ["a", patch],
+    ["b", patch.subarray(0, 13)],
+    ["b", patch.subarray(0, 5)],
+    ["b", patch.with(0, 9)],
+  ]) {
+    stream = await next();
+    assert.deepEqual(
+      [stream.calls[0].hash, stream.headers.get("Statehouse-Encodings")],
+      [undefined, "patch, gzip"],
+    );
+    send(gzipSync('"1234"'), { hash: "a", gzip: true });
+    send(patch, { hash: "b", base: "a" });
+    send(bad, { hash: "c", base });
+  }
+  // An older node's answer does not have the exact bytes.
+  stream = await next();
+  await stream.push(1, "5678");
+  send(patch, { hash: "b", base: '"5678"' });
+  assert.equal((await next()).calls[0].hash, undefined);
+  assert.deepEqual(seen, [...Array(4).fill([1234n, 129n]).flat(), 5678n]);
 });

@@ -4,11 +4,16 @@
 /** Connects. `receive` gets only messages of the latest request. A failure aborts the attempt's scope.
  * `onBytes` is also called for each part of a message. */
 export function openChannel(exchange: Exchange, receive: (message: Message) => void, onBytes: () => void): Promise<Channel>;
+/** A large answer has `data` in place of `body`, and the channel adds `unpacked`. With `base`, that is a patch. */
 export type WireAnswer = {
     id: string;
     hash: string;
     status: number;
     body?: Json;
+    data?: string;
+    gzip?: boolean;
+    base?: string;
+    unpacked?: Uint8Array;
 };
 export type Message = {
     position: string;

@@ -12,6 +12,8 @@ export class Subscription {
     bytes: number;
     /** The call's JSON in a request. */
     call(): string;
+    /** Replaces a patch with the whole answer. If it does not fit, returns false, and the next request has no hash. */
+    expand(answer: WireAnswer): boolean;
     accept(answer: WireAnswer | undefined): void;
     fail(error: StatehouseError): void;
     setStale(isStale: boolean): void;

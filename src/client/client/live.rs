@@ -67,7 +67,7 @@ struct StreamState {
 }
 
 /// A stream with its first update.
-type OpenedStream = (Streaming<SubscribeResponse>, StreamProgress, LiveUpdate);
+type OpenedStream = (Streaming<SubscribeResponse>, StreamProgress, SubscribeResponse);
 
 #[derive(Default)]
 struct CallSlot {
@@ -177,7 +177,19 @@ impl Drop for LiveQuery {
 
 impl StreamState {
     /// Stores an update of a stream whose calls have these ids.
-    fn update(&mut self, ids: &[u64], update: LiveUpdate) {
+    fn update(&mut self, ids: &[u64], mut response: SubscribeResponse) {
+        for answer in &mut response.answers {
+            let Some(slot) = ids.get(answer.call as usize).and_then(|id| self.calls.get(id)) else {
+                continue;
+            };
+            let last: &[u8] = if let Some(Ok(Ok(last))) = &slot.outcome { last } else { &[] };
+            if !answer.unpack(&slot.call.hash, last) {
+                // A new stream without the hash gets the whole answer.
+                self.wanted += u64::from(!slot.call.hash.is_empty());
+                answer.hash.clear();
+            }
+        }
+        let update = LiveUpdate::from(response);
         (self.index, self.revision) = (update.index, update.revision);
         for answer in update.answers {
             if let Some(slot) = ids.get(answer.call).and_then(|id| self.calls.get_mut(id)) {
@@ -212,7 +224,13 @@ async fn serve(client: Client, machine: Arc<str>, stream: watch::Sender<StreamSt
         if ids.is_empty() {
             return;
         }
-        let request = SubscribeRequest { machine: machine.to_string(), calls, ..SubscribeRequest::default() };
+        let request = SubscribeRequest {
+            machine: machine.to_string(),
+            calls,
+            accept_patch: true,
+            accept_gzip: true,
+            ..SubscribeRequest::default()
+        };
         let opened = open(&client, &request).await;
         drop(former.take());
         let added: Vec<u64> = ids.iter().copied().filter(|id| !accepted.contains(id)).collect();
@@ -262,7 +280,7 @@ async fn follow(
         };
         // If the cause of the end lasts, the next attempt reports it.
         let Some(Ok(Some(response))) = response else { return false };
-        stream.send_modify(|state| state.update(ids, response.into()));
+        stream.send_modify(|state| state.update(ids, response));
     }
 }
 
@@ -295,7 +313,7 @@ async fn open_at(client: &Client, peer: &Peer, request: &SubscribeRequest) -> Re
         let mut responses = response.into_inner();
         let first = responses.message().await.map_err(|status| peer.error(&status))?;
         let first = first.ok_or_else(|| unavailable("ended the stream without an answer"))?;
-        Ok((responses, progress.clone(), first.into()))
+        Ok((responses, progress.clone(), first))
     };
     progress
         .unless_silent(OPENING_MAX.min(client.timeout), opened)

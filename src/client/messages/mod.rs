@@ -4,6 +4,7 @@
 //! - `outbox`, `versions`, `message_effects`: reports on outboxes, upgrades, and lost or repeated messages
 //! - `divergence`: reports on replicas that differ; `watch_filter`: the filter of a watch
 //! - `backup`, `backup_steps`: the messages and steps of backups; `tables`: the messages about tables
+//! - `live`: the messages of live queries; `patch`: the difference between two answers
 
 pub mod backup;
 #[cfg(feature = "server")]
@@ -13,6 +14,7 @@ pub mod divergence;
 pub mod live;
 mod message_effects;
 mod outbox;
+pub mod patch;
 pub mod tables;
 mod versions;
 pub mod watch_filter;

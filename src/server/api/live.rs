@@ -22,7 +22,9 @@ use crate::limit::Permit;
 pub(super) use crate::messages::live::CALLS_MAX;
 use crate::messages::live::{LiveAnswer, LiveUpdate};
 use crate::node::watches::MachineId;
-use crate::node::{LiveCall, LiveFeed, LivePermit};
+use crate::node::{
+    AcceptedEncodings, AnswerSyntax, EncodedUpdate, LiveCall, LiveFeed, LivePermit, UpdateEncoder,
+};
 use crate::time::Clock;
 
 const CALL_BYTES_MAX: usize = 64 << 10;
@@ -47,6 +49,7 @@ pub(super) enum CallInput {
 
 pub(super) struct StreamCall {
     pub input: CallInput,
+    pub syntax: AnswerSyntax,
     /// The hash of the answer that the client has; empty if it has none.
     pub hash: String,
     pub refresh_ms: Option<u64>,
@@ -58,11 +61,12 @@ pub(super) struct StreamRequest {
     /// The position of an earlier stream, or empty.
     pub after: String,
     pub min_index: Index,
+    pub accepted: AcceptedEncodings,
 }
 
 /// An open stream. Its rounds run in a task of their own, because other streams may wait for their results.
 pub(super) struct LiveStream {
-    updates: mpsc::Receiver<Box<LiveUpdate>>,
+    updates: mpsc::Receiver<Box<EncodedUpdate>>,
     /// Asks the task for one update.
     demand: Arc<Notify>,
     has_asked: bool,
@@ -85,7 +89,7 @@ impl LiveStream {
         caller: Caller,
         request: StreamRequest,
         replaced: Option<LiveStream>,
-    ) -> Result<(LiveStream, LiveUpdate), Error> {
+    ) -> Result<(LiveStream, EncodedUpdate), Error> {
         if let Some(permits) = replaced.as_ref().and_then(|replaced| replaced.permits.upgrade()) {
             *permits.lock() = None;
         }
@@ -100,8 +104,8 @@ impl LiveStream {
     async fn begin(
         context: &Arc<ServiceContext>,
         caller: Caller,
-        StreamRequest { machine, calls, after, min_index }: StreamRequest,
-    ) -> Result<(LiveStream, LiveUpdate), Error> {
+        StreamRequest { machine, calls, after, min_index, accepted }: StreamRequest,
+    ) -> Result<(LiveStream, EncodedUpdate), Error> {
         let node = &context.node;
         let rights = RightsChanges::new(node, &caller);
         caller.check_known(node, &machine)?;
@@ -110,6 +114,8 @@ impl LiveStream {
         let of_user = if caller.is_stranger() { None } else { caller.count_watch(node)? };
         let _permits =
             Arc::new(Mutex::new(Some((caller.through(node).count_subscriptions(calls.len())?, of_user))));
+        let mut encoder = caller.through(node).update_encoder(&machine, accepted);
+        calls.iter().for_each(|call| encoder.add_call(call.syntax, &call.hash));
         let feed = caller.through(node).live(&machine, &after, min_index).await?;
         let (machine_id, permits, feed_permit) =
             (feed.machine_id(), Arc::downgrade(&_permits), feed.permit());
@@ -119,6 +125,7 @@ impl LiveStream {
             machine,
             calls,
             feed,
+            encoder,
             admitted: Vec::new(),
             rejected: Vec::new(),
             is_throttled: false,
@@ -133,7 +140,7 @@ impl LiveStream {
         let mut heartbeat = tokio::time::interval(HEARTBEAT_INTERVAL);
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         heartbeat.reset();
-        let progress = progress_of(&first);
+        let progress = progress_of(&first.update);
         Ok((
             LiveStream {
                 updates,
@@ -155,7 +162,7 @@ impl LiveStream {
     }
 
     /// Waits for the next update. Cancel safe. It must not be called again after an error.
-    pub async fn next(&mut self) -> Result<LiveUpdate, Error> {
+    pub async fn next(&mut self) -> Result<EncodedUpdate, Error> {
         if !std::mem::replace(&mut self.has_asked, true) {
             self.demand.notify_one();
             // A slow client gets the answer that it has missed before a heartbeat.
@@ -164,14 +171,16 @@ impl LiveStream {
         let received = tokio::select! {
             biased;
             received = self.updates.recv() => received,
-            _ = self.heartbeat.tick() => return Ok(self.progress.clone()),
+            _ = self.heartbeat.tick() => {
+                return Ok(EncodedUpdate { update: self.progress.clone(), encodings: Vec::new() });
+            }
         };
         let Some(update) = received else {
             let failed = |_| Error::Unavailable("the live queries have failed: subscribe again".into());
             return Err((&mut self.task).await.unwrap_or_else(failed));
         };
         self.has_asked = false;
-        self.progress = progress_of(&update);
+        self.progress = progress_of(&update.update);
         Ok(*update)
     }
 }
@@ -208,6 +217,7 @@ struct StreamRounds {
     machine: String,
     calls: Vec<StreamCall>,
     feed: LiveFeed,
+    encoder: UpdateEncoder,
     /// For each call of the feed: its position in `calls`, and its request.
     admitted: Vec<(usize, Bytes)>,
     /// The errors of the other calls, until they are sent.
@@ -224,7 +234,7 @@ struct StreamRounds {
 
 impl StreamRounds {
     /// Runs the first round. Only its crashes count against a stranger, who does not cause the later runs.
-    async fn first(&mut self) -> Result<LiveUpdate, Error> {
+    async fn first(&mut self) -> Result<EncodedUpdate, Error> {
         let node = self.caller.through(&self.context.node);
         loop {
             self.admit().await?;
@@ -232,7 +242,8 @@ impl StreamRounds {
             for answer in update.answers.iter().filter(|it| matches!(it.outcome, Err(Error::Guest(_)))) {
                 node.count_crash(&self.machine, &self.admitted[answer.call].1);
             }
-            return Ok(self.complete(update));
+            let update = self.complete(update);
+            return self.encoder.encode(update).await;
         }
     }
 
@@ -240,7 +251,7 @@ impl StreamRounds {
     async fn serve(
         mut self: Box<Self>,
         mut rights: RightsChanges,
-        updates: mpsc::Sender<Box<LiveUpdate>>,
+        updates: mpsc::Sender<Box<EncodedUpdate>>,
         mut stopping: Stopping,
     ) -> Error {
         loop {
@@ -260,7 +271,7 @@ impl StreamRounds {
     async fn step(
         &mut self,
         rights: &mut RightsChanges,
-        updates: &mpsc::Sender<Box<LiveUpdate>>,
+        updates: &mpsc::Sender<Box<EncodedUpdate>>,
     ) -> Result<(), Error> {
         if !self.is_asked && tokio::time::timeout(SEND_TIMEOUT, self.demand.notified()).await.is_err() {
             return Err(Error::Unavailable(format!(
@@ -285,7 +296,9 @@ impl StreamRounds {
         // Boxed, so that a stream that waits takes little memory.
         if let Some(update) = Box::pin(self.feed.round()).await? {
             self.is_asked = false;
-            updates.send(Box::new(self.complete(update))).await.map_err(|_| stopped())?;
+            let update = self.complete(update);
+            let encoded = Box::pin(self.encoder.encode(update)).await?;
+            updates.send(Box::new(encoded)).await.map_err(|_| stopped())?;
         }
         Ok(())
     }

@@ -92,7 +92,10 @@ pub use self::backups::recover::{Recovery, SurvivingMachine};
 pub(crate) use self::balancer::{BalanceReport, MoveReport};
 pub(crate) use self::cluster_clock::ClusterClock;
 pub use self::facade::Node;
-pub(crate) use self::live::{LiveFeed, LivePermit};
+pub(crate) use self::live::{
+    AcceptedEncodings, AnswerSyntax, EncodedAnswer, EncodedUpdate, LiveFeed, LivePermit, UpdateEncoder,
+    json_line,
+};
 pub(crate) use self::machines::UpgradeOptions;
 pub use self::module_cache::builtin::KV as KV_COMPONENT;
 pub(crate) use self::modules::Deletion;

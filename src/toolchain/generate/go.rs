@@ -120,6 +120,7 @@ const CLIENT: &[File] = files! {
     "client/feed.go" <- "sdk-go/client/feed.go",
     "client/lease.go" <- "sdk-go/client/lease.go",
     "client/live.go" <- "sdk-go/client/live.go",
+    "client/patch.go" <- "sdk-go/client/patch.go",
     "client/request.go" <- "sdk-go/client/request.go",
     "client/session.go" <- "sdk-go/client/session.go",
     "client/stream.go" <- "sdk-go/client/stream.go",

@@ -25,6 +25,7 @@ macro_rules! with_library {
             "values.py",
             "client/__init__.py", "client/ambiguity.py", "client/async_calls.py", "client/batch.py",
             "client/calls.py", "client/core.py", "client/feed.py", "client/lease.py", "client/live.py",
+            "client/patches.py",
             "client/runtime.py", "client/session.py", "client/signature.py", "client/stream.py",
             "client/tasks.py", "client/threads.py", "client/tokens.py",
             "client/transport.py", "client/watch.py",

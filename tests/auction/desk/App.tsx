@@ -1,12 +1,14 @@
 // The help desk's page. It takes the place of App.tsx in Vite's template, and the test sets its token.
 
-import { useEffect, useRef, useState } from "react";
+import { memo, useEffect, useRef, useState } from "react";
 
 import { DeskClient } from "./client/desk.mjs";
 import { useLive, usePages, useToken } from "./client/statehouse/react.js";
 
 const desk = new DeskClient({ addresses: location.hash.slice(1), timeoutMs: 120_000 });
-Object.assign(window, { desk });
+/** The ids of the rows that have rendered. */
+const rendered = new Set<number>();
+Object.assign(window, { desk, rendered });
 
 export default function App() {
   const [token, setToken] = useState("");
@@ -31,6 +33,11 @@ function Top() {
   );
 }
 
+const Row = memo(({ row: [id, { title }] }: { row: readonly [number, { title: string }] }) => {
+  rendered.add(id);
+  return <li value={id}>{title.slice(0, 20)}</li>;
+});
+
 function List() {
   const { rows, hasMore, isLoading, error, loadMore } = usePages((cursor) =>
     desk.live.list({ cursor, limit: 25 }),
@@ -44,10 +51,8 @@ function List() {
   return (
     <>
       <ol>
-        {rows.map(([id, { title }]) => (
-          <li key={id} value={id}>
-            {title.slice(0, 20)}
-          </li>
+        {rows.map((row) => (
+          <Row key={row[0]} row={row} />
         ))}
       </ol>
       <footer ref={end}>{error?.message ?? (hasMore || isLoading ? "more" : "the end")}</footer>

@@ -1,16 +1,19 @@
-//! Seeded histories of writes, upgrades, rollbacks, snapshots, moves and kills, on four nodes with three
-//! replicas. Each live answer must equal its user's fresh query at its index, and the last must be current.
+//! Seeded histories of writes, upgrades, rollbacks, changes of rights, snapshots, moves and kills, on four
+//! nodes with three replicas. Each live answer, whole or patched, must equal its user's fresh query at its
+//! index, and the last must be current.
 //!
 //! `LIVE_SEEDS=5,6` plays other seeds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use statehouse::{Client, Consistency, Outcome};
+use statehouse::{Client, Consistency, Error, Outcome};
 use tempfile::TempDir;
 
+use super::patches::RowList;
 use super::stream::{Subscriber, text_of};
 use super::{MY_NOTE, NOTES};
 use crate::harness::cluster::{Ports, ports, serve};
@@ -24,11 +27,17 @@ const USERS: [&str; 3] = ["ann", "bob", "eve"];
 const CALLS: [&str; 4] = [MY_NOTE, NOTES, r#"{"whoami":{}}"#, r#"{"crash-query":{}}"#];
 /// The last node joins in place of a removed one.
 const NODES: usize = 5;
+/// The user who loses a right for a while.
+const SUSPENDED: usize = 2;
+
+/// The patches that all streams have applied.
+static PATCHES: AtomicUsize = AtomicUsize::new(0);
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
     RollBackCode,
     RollBackState,
+    Suspend,
     Snapshot,
     Move,
     KillLeader,
@@ -50,6 +59,8 @@ struct History {
     directory: TempDir,
     ports: Vec<Ports>,
     random: Random,
+    rows: RowList,
+    streams: Vec<(usize, Updates)>,
     root: String,
     clients: Vec<Client>,
     truths: Vec<Truth>,
@@ -96,12 +107,38 @@ impl History {
 
     async fn write(&mut self) {
         for _ in 0..=self.random.below(4) {
-            let (user, key) = (self.random.pick(&[0, 1, 2]), self.truths.len().to_string());
-            let command = format!(r#"{{"note":{{"text":"{} {key}"}}}}"#, USERS[user]);
-            let applied = self.clients[user].apply_idempotent("m", command, &key).await.unwrap();
-            assert!(matches!(applied.outcome, Outcome::Ok(_)), "{applied:?}");
-            self.record(Some(applied.index.0)).await;
+            let user = self.random.pick(&[0, 1, 2]);
+            let index = self.write_note(user).await;
+            self.record(Some(index)).await;
         }
+    }
+
+    /// Most notes are large, and resemble each other.
+    async fn write_note(&mut self, user: usize) -> u64 {
+        self.rows.edit(&mut self.random);
+        let rows = if self.random.below(8) == 0 { String::new() } else { self.rows.text() };
+        let key = self.truths.len().to_string();
+        let command = format!(r#"{{"note":{{"text":"{} {key} {rows}"}}}}"#, USERS[user]);
+        let applied = self.clients[user].apply_idempotent("m", command, &key).await.unwrap();
+        assert!(matches!(applied.outcome, Outcome::Ok(_)), "{applied:?}");
+        applied.index.0
+    }
+
+    /// Changes a user's note while that user may not read it.
+    async fn suspend(&mut self) {
+        let change = |verb: &str| format!("role {verb} {} query --machine m", USERS[SUSPENDED]);
+        self.run(&change("revoke")).ok();
+        for (_, updates) in self.streams.iter().filter(|(user, _)| *user == SUSPENDED) {
+            SOON.until("the stream is denied", || {
+                updates.lock().last().is_some_and(|last| is_denied(&last.1[0]))
+            });
+        }
+        let index = self.write_note(SUSPENDED).await;
+        self.run(&change("grant")).ok();
+        let client = &self.clients[SUSPENDED];
+        let may_query = async || client.query("m", NOTES, Consistency::Linearizable).await.is_ok();
+        SOON.until_async("the right is back", may_query).await;
+        self.record(Some(index)).await;
     }
 
     async fn upgrade_and_roll_back(&mut self, options: &str) {
@@ -122,6 +159,7 @@ impl History {
         match step {
             Step::RollBackCode => self.upgrade_and_roll_back("--timeout 600").await,
             Step::RollBackState => self.upgrade_and_roll_back("--timeout 600 --state --yes").await,
+            Step::Suspend => self.suspend().await,
             Step::Snapshot => {
                 let reseed = || self.run(&format!("machine reseed m --node n{}", self.replicas()[1]));
                 SOON.until("a follower gets a snapshot", || reseed().code == 0);
@@ -153,6 +191,9 @@ impl History {
         let updates = updates.lock();
         assert!(updates.is_sorted_by_key(|(index, _)| *index), "{updates:?}");
         for (index, answers) in updates.iter() {
+            if user == SUSPENDED && answers.iter().any(|answer| is_denied(answer)) {
+                continue;
+            }
             let first = self.truths.iter().rposition(|truth| truth.latest <= *index).unwrap();
             let possible = self.truths[first..].iter().take_while(|truth| truth.earliest <= *index);
             let fresh = Vec::from_iter(possible.map(|truth| &truth.answers[user]));
@@ -163,12 +204,17 @@ impl History {
     }
 }
 
+fn is_denied(answer: &str) -> bool {
+    answer.starts_with(Error::Denied(String::new()).kind().1)
+}
+
 /// Follows a stream, and resumes it at the next node whenever it ends.
 async fn follow(mut subscriber: Subscriber, addresses: Vec<String>, first: usize, updates: Updates) {
     for address in addresses.iter().cycle().skip(first) {
         let mut result = subscriber.open(address).await;
         while let Ok(update) = result {
             assert!(!update.is_reset);
+            PATCHES.fetch_add(subscriber.patches, Ordering::Relaxed);
             updates.lock().push((update.index.0, subscriber.answers.clone()));
             result = subscriber.next().await;
         }
@@ -179,9 +225,10 @@ async fn follow(mut subscriber: Subscriber, addresses: Vec<String>, first: usize
 async fn play(seed: u64) {
     let ports = Vec::from_iter((0..NODES).map(|_| ports()));
     let addresses = Vec::from_iter(ports.iter().map(|ports| ports.client.to_string()));
-    let (nodes, root, clients, truths) = Default::default();
+    let (nodes, root, clients, truths, streams) = Default::default();
+    let (random, rows) = (Random::new(seed), RowList::new(100, 20));
     let mut history =
-        History { nodes, directory: directory(), ports, random: Random::new(seed), root, clients, truths };
+        History { nodes, directory: directory(), ports, random, rows, streams, root, clients, truths };
     (0..NODES - 1).for_each(|number| history.start(number));
     history.root = enable(&history.nodes[&0]);
     history.run(&format!("machine create m --module {} --timeout 600", component("visitors"))).ok();
@@ -189,10 +236,11 @@ async fn play(seed: u64) {
     let tokens = USERS.map(|name| add(&history.nodes[&0], &history.root, name, &[rights]));
     history.clients.extend(tokens.iter().map(|it| Client::new(&addresses).unwrap().with_token(it).unwrap()));
     history.record(None).await;
-    let (mut streams, mut tasks) = (Vec::new(), tokio::task::JoinSet::new());
+    let mut tasks = tokio::task::JoinSet::new();
     let mut steps = [
         Step::RollBackCode,
         Step::RollBackState,
+        Step::Suspend,
         Step::Snapshot,
         Step::Move,
         Step::KillLeader,
@@ -203,17 +251,21 @@ async fn play(seed: u64) {
         println!("LIVE_SEEDS={seed}: {step:?}");
         // Each node gets a new subscriber, because a restart has sent its former ones away.
         for node in history.nodes.keys() {
-            let (user, updates) = (streams.len() % USERS.len(), Updates::default());
+            let (user, updates) = (history.streams.len() % USERS.len(), Updates::default());
             let subscriber = Subscriber::new("m", &CALLS).with_token(&tokens[user]);
+            let subscriber =
+                if history.random.below(4) == 0 { subscriber } else { subscriber.with_patches() };
             tasks.spawn(follow(subscriber, addresses.clone(), *node, updates.clone()));
-            streams.push((user, updates));
+            history.streams.push((user, updates));
         }
         history.write().await;
         history.take(step).await;
         history.write().await;
-        streams.iter().for_each(|(user, updates)| history.check(*user, updates));
+        history.streams.iter().for_each(|(user, updates)| history.check(*user, updates));
     }
     assert!(tasks.try_join_next().is_none());
+    let patches = PATCHES.swap(0, Ordering::Relaxed);
+    assert!(patches >= 20, "only {patches} answers were patches");
 }
 
 #[tokio::test(flavor = "multi_thread")]

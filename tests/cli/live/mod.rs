@@ -4,6 +4,7 @@ mod clients;
 mod freshness;
 mod halts;
 mod histories;
+pub mod patches;
 mod phones;
 mod stream;
 

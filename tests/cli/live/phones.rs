@@ -12,9 +12,10 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
+use super::serve;
 use super::stream::soon;
-use super::{apply, serve};
 use crate::harness::process::{Node, assert_has};
+use crate::harness::random::Random;
 use crate::harness::wait::SOON;
 use crate::users::provider::Shop;
 
@@ -47,7 +48,10 @@ async fn trickle(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut is_up: wat
 #[tokio::test(flavor = "multi_thread")]
 async fn a_live_answer_outlasts_the_time_limit_while_it_arrives_and_is_stale_on_a_dead_link() {
     let (node, direct) = serve("notes");
-    apply(&direct, &format!("a={}", "x".repeat(367_000))).await;
+    // Random bytes, which compression does not shorten.
+    let mut random = Random::new(1);
+    let note = Vec::from_iter("a=".bytes().chain((0..367_000).map(|_| random.below(256) as u8)));
+    direct.apply("m", note).await.unwrap();
     let (address, is_up) = slow_link(&node).await;
     let client = Client::new([address]).unwrap().with_timeout(Duration::from_secs(5));
     let mut query = client.live("m").subscribe("a", None);

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use prost::Message;
 use statehouse::Error;
 use statehouse_internal_client::messages::live::{LiveOutcome, LiveUpdate};
+use statehouse_internal_client::proto::live::v1::answer::Outcome;
 use statehouse_internal_client::proto::live::v1::live_queries_client::LiveQueriesClient;
 use statehouse_internal_client::proto::live::v1::{Call, SubscribeRequest, SubscribeResponse};
 use statehouse_internal_client::proto::status::from_status;
@@ -30,6 +32,10 @@ pub struct Subscriber {
     pub request: SubscribeRequest,
     pub token: Option<String>,
     pub answers: Vec<String>,
+    /// The size of the last message.
+    pub message_bytes: usize,
+    /// The number of patches in the last message.
+    pub patches: usize,
     responses: Option<Streaming<SubscribeResponse>>,
 }
 
@@ -44,6 +50,12 @@ impl Subscriber {
 
     pub fn with_token(self, token: &str) -> Subscriber {
         Subscriber { token: Some(token.into()), ..self }
+    }
+
+    /// Asks for patches and compression. The answers must be text.
+    pub fn with_patches(mut self) -> Subscriber {
+        (self.request.accept_patch, self.request.accept_gzip) = (true, true);
+        self
     }
 
     pub async fn at(mut self, node: &Node) -> Subscriber {
@@ -67,7 +79,16 @@ impl Subscriber {
     pub async fn next(&mut self) -> Result<LiveUpdate, Error> {
         let response = soon(self.responses.as_mut().unwrap().message()).await;
         let response = response.map_err(|status| from_status(&status, "the node"))?;
-        let update = LiveUpdate::from(response.ok_or_else(|| Error::Unknown("the stream has ended".into()))?);
+        let mut response = response.ok_or_else(|| Error::Unknown("the stream has ended".into()))?;
+        (self.message_bytes, self.patches) = (response.encoded_len(), 0);
+        for answer in &mut response.answers {
+            let Some(Outcome::Encoded(encoded)) = &answer.outcome else { continue };
+            assert!(self.request.accept_patch, "only a client that asks gets encoded answers");
+            self.patches += usize::from(!encoded.base.is_empty());
+            let call = answer.call as usize;
+            assert!(answer.unpack(&self.request.calls[call].hash, self.answers[call].as_bytes()));
+        }
+        let update = LiveUpdate::from(response);
         self.request.after.clone_from(&update.position);
         for answer in &update.answers {
             self.request.calls[answer.call].hash.clone_from(&answer.hash);

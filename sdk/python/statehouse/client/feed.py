@@ -14,9 +14,11 @@ import math
 import threading
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from typing import Any
 from weakref import WeakSet
 
+from .patches import apply_patch, gunzip
 from .runtime import Signal
 from .stream import SILENCE_SECONDS, EventStream, is_passing
 from .transport import FIRST_BACKOFF_SECONDS, NETWORK_ERRORS, Call, CallError, Node, Request, Transport
@@ -28,6 +30,7 @@ STALE_SECONDS = 6.0
 """After this silence, a node's next message is overdue."""
 REOPEN_SECONDS = 0.05
 """A write that changes no answer causes no message, so waiting for its index ends with a new stream."""
+HEADERS = {"Accept": "text/event-stream", "Statehouse-Encodings": "patch, gzip"}
 
 
 @dataclass(frozen=True)
@@ -35,6 +38,10 @@ class Answer:
     hash: str
     status: int
     body: bytes
+    is_exact: bool = False
+    """Whether the body has the machine's own bytes, which a patch can refer to."""
+    base: str | None = None
+    """If it is set, the body is a patch of the answer with this hash."""
 
 
 @dataclass(eq=False)
@@ -52,10 +59,20 @@ class LiveCall:
     answer: Answer | None = None
     failure: CallError | None = None
     has_ended: bool = False
+    needs_whole: bool = False
 
     def encode(self) -> str:
-        known = f',"hash":{json.dumps(self.answer.hash)}' if self.answer else ""
+        known = f',"hash":{json.dumps(self.answer.hash)}' if self.answer and not self.needs_whole else ""
         return f'{{"id":"{self.id}",{self.members}{known}}}'
+
+    def expand(self, answer: Answer) -> Answer | None:
+        """Returns the whole answer, unless it is a patch that does not fit."""
+        last = self.answer
+        body = answer.body if answer.base is None else None
+        if last and last.is_exact and last.hash == answer.base:
+            body = apply_patch(last.body, answer.body)
+        self.needs_whole = body is None
+        return None if body is None else replace(answer, body=body, base=None)
 
     def notify(self) -> None:
         for subscriber in self.subscribers:
@@ -201,7 +218,7 @@ class Feed:
             # From here on, the former stream must not change the answers: the request has their hashes.
             self._requested += 1
             body = f'{{"calls":[{",".join(each.encode() for each in calls)}]}}'.encode()
-        request = Request("POST", self._feeds.path, body, {"Accept": "text/event-stream"})
+        request = Request("POST", self._feeds.path, body, HEADERS)
         try:
             await self._transport.attempt_with(call, functools.partial(self._open, request))
         except CallError as error:
@@ -229,23 +246,24 @@ class Feed:
             raise
         with contextlib.ExitStack() as unless_started:
             unless_started.callback(exchange.close)
-            message = await _message(stream)
+            index, answers = await _message(stream)
             with self._lock:
                 if not self._ended.is_set():
+                    changes = self._expand(answers)
                     self._runtime.spawn("statehouse live stream", lambda: self._follow(stream, number))
                     unless_started.pop_all()
                     # The former stream was open until now, so that the node could reuse its runs.
                     self._replace(stream)
                     self._answered = number
-                    self._apply(*message)
+                    self._apply(index, changes)
 
     async def _follow(self, stream: EventStream, number: int) -> None:
         try:
             while True:
-                message = await _message(stream)
+                index, answers = await _message(stream)
                 with self._lock:
                     if number == self._requested:
-                        self._apply(*message)
+                        self._apply(index, self._expand(answers))
         except (CallError, *NETWORK_ERRORS) as error:
             with self._lock:
                 if self._stream is not stream:
@@ -266,10 +284,18 @@ class Feed:
         if former:
             former.connection.interrupt()
 
-    def _apply(self, index: int, answers: dict[str, Answer]) -> None:
+    def _expand(self, answers: dict[str, Answer]) -> dict[LiveCall, Answer]:
+        """Applies all patches before any answer changes, so that a failure leaves those of one index."""
+        calls = [call for call in self.calls.values() if call.id in answers]
+        changes = {call: whole for call in calls if (whole := call.expand(answers[call.id]))}
+        if len(changes) < len(calls):
+            raise CallError("UNAVAILABLE", "a patch does not fit the last answer", retry=True)
+        return changes
+
+    def _apply(self, index: int, changes: dict[LiveCall, Answer]) -> None:
         self._index = index
-        for call in self.calls.values():
-            if (answer := answers.get(call.id)) and answer != call.answer:
+        for call, answer in changes.items():
+            if answer != call.answer:
                 call.answer = answer
                 call.notify()
         self._advanced.set()
@@ -280,15 +306,21 @@ class Feed:
         self.end([call for call in self.calls.values() if not call.subscribers])
 
 
+def _answer(sent: dict[str, Any]) -> Answer:
+    if "data" in sent:
+        data = base64.b64decode(sent["data"])
+        body = gunzip(data) if sent.get("gzip") else data
+        return Answer(sent["hash"], sent["status"], body, is_exact=True, base=sent.get("base"))
+    body = base64.b64decode(sent["bytes"]) if "bytes" in sent else json.dumps(sent["body"]).encode()
+    return Answer(sent["hash"], sent["status"], body)
+
+
 async def _message(stream: EventStream) -> tuple[int, dict[str, Answer]]:
     """Returns the index of the next message, and its answers by their ids."""
     while b"data" not in (block := await stream.block(SILENCE_SECONDS)) or b"event" in block:
         pass
     try:
-        message, answers = json.loads(block[b"data"]), {}
-        for each in message["answers"]:
-            body = base64.b64decode(each["bytes"]) if "bytes" in each else json.dumps(each["body"]).encode()
-            answers[each["id"]] = Answer(each["hash"], each["status"], body)
-        return int(message["index"]), answers
+        message = json.loads(block[b"data"])
+        return int(message["index"]), {each["id"]: _answer(each) for each in message["answers"]}
     except (ValueError, KeyError, TypeError, RecursionError) as error:
         raise CallError("BAD_RESPONSE", f"cannot read the answers of live queries: {error!r}") from None

@@ -11,7 +11,7 @@ use super::{LiveServer, PROGRESS_INTERVAL};
 use crate::error::Error;
 use crate::id::{Digest, Index};
 use crate::limit::Permit;
-use crate::messages::live::{LiveAnswer, LiveUpdate};
+use crate::messages::live::LiveUpdate;
 use crate::node::rpc::{LiveCall, LivePoll, LiveRound};
 use crate::node::watches::MachineId;
 use crate::node::work::WorkAccount;
@@ -141,9 +141,6 @@ impl LiveFeed {
     /// Advances to a recent state. Returns `None` if there is nothing to send, or if the module has changed.
     pub async fn round(&mut self) -> Result<Option<LiveUpdate>, Error> {
         let LiveRound { index, revision, module, answers } = self.round_with_retries().await?;
-        if let Some(account) = &self.account {
-            Box::pin(account.wait_to_send(answers.iter().map(LiveAnswer::size_bytes).sum())).await?;
-        }
         self.is_reset |= self.poll.after.is_some_and(|after| index.0 < after);
         (self.poll.after, self.poll.min_index, self.module, self.former) = (Some(index.0), 0, module, None);
         self.poll.has_begun = true;

@@ -13,7 +13,10 @@
 //! - `subscription`: the rounds of a stream on this node's replica
 //! - `runs`: the runs that the streams of a replica share; `execution`: runs one query
 //! - `time_checks`: finds the answers that change without a write
+//! - `encoder`: shares the encodings of large answers; `encodings`: patches and compression
 
+mod encoder;
+mod encodings;
 mod execution;
 mod feed;
 mod relay;
@@ -27,6 +30,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use self::encoder::SentAnswers;
+pub(in crate::node) use self::encoder::run_encoding;
+pub(crate) use self::encoder::{EncodedUpdate, UpdateEncoder};
+pub(crate) use self::encodings::{AcceptedEncodings, AnswerSyntax, EncodedAnswer, json_line};
 pub(crate) use self::feed::LiveFeed;
 use self::runs::SharedRuns;
 use super::allowance::SubscriptionPermit;
@@ -62,6 +69,7 @@ pub(in crate::node) struct LiveServer {
     /// The replicas with subscribers.
     replicas: Mutex<HashMap<GroupId, Weak<SharedRuns>>>,
     subscriptions: Limit,
+    sent: SentAnswers,
     relayed: Limit,
     memory: Limit,
 }
@@ -91,6 +99,7 @@ impl LiveServer {
             commands: commands.clone(),
             replicas: Mutex::default(),
             subscriptions: Limit::new(base.config.watches_max),
+            sent: SentAnswers::new(base.config.watch_queue_bytes_max),
             relayed: Limit::new(base.config.remote_watches_max),
             memory: Limit::new(base.config.watch_queue_bytes_max.saturating_mul(MEMORY_FACTOR)),
         }

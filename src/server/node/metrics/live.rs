@@ -7,6 +7,8 @@ use prometheus_client::registry::Registry;
 #[derive(Default)]
 pub struct LiveMetrics {
     pub subscriptions: Gauge,
+    pub encodings: Counter,
+    pub encoded_bytes: Gauge,
     pub runs: Counter,
     pub time_checks: Counter,
     pub answers: Counter,
@@ -15,6 +17,10 @@ pub struct LiveMetrics {
 impl LiveMetrics {
     pub fn register(&self, registry: &mut Registry) {
         registry.register("live_subscriptions", "Open live queries on this node", self.subscriptions.clone());
+        let help = "Encodings of large live answers and their patches, each for all its subscribers";
+        registry.register("live_encodings", help, self.encodings.clone());
+        let help = "Memory of the live answers that are kept for patches, with their encodings";
+        registry.register("live_encoded_bytes", help, self.encoded_bytes.clone());
         registry.register(
             "live_runs",
             "Runs of live queries, each for all its subscribers",

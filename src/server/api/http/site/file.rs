@@ -14,6 +14,7 @@ use crate::access::v1::{SiteContent, SiteFile};
 use crate::api::sites::header_text;
 use crate::bindings::site::{CHUNK_BYTES, hash_of};
 use crate::error::Error;
+use crate::gzip;
 
 /// A request whose file is found.
 pub struct FileRequest<'a> {
@@ -27,7 +28,7 @@ pub struct FileRequest<'a> {
 impl FileRequest<'_> {
     pub async fn answer(self) -> Result<Response, Error> {
         let sent = |name: &str| header_text(self.head, name);
-        let takes_gzip = sent("range").is_none() && sent("accept-encoding").is_some_and(accepts_gzip);
+        let takes_gzip = sent("range").is_none() && sent("accept-encoding").is_some_and(gzip::is_accepted);
         let gzip = self.file.gzip.as_ref().filter(|_| takes_gzip);
         let content = gzip.or(self.file.content.as_ref()).cloned().unwrap_or_default();
         let (size, tag) =
@@ -87,13 +88,6 @@ impl FileRequest<'_> {
 fn content_type(path: &str) -> String {
     let guessed = mime_guess::from_path(path).first_raw().unwrap_or("application/octet-stream");
     if guessed.starts_with("text/") { format!("{guessed}; charset=utf-8") } else { guessed.into() }
-}
-
-fn accepts_gzip(codings: &str) -> bool {
-    codings.split(',').any(|coding| {
-        let (name, weight) = coding.split_once(';').unwrap_or((coding, "1"));
-        name.trim().eq_ignore_ascii_case("gzip") && weight.contains(|c| matches!(c, '1'..='9'))
-    })
 }
 
 /// The bytes that a header asks for; empty if the file has none of them. `None` unless it is a single range.

@@ -108,6 +108,7 @@ fn take_call(head: &Parts, machine: &str, rest: &mut Bytes) -> Result<Request<Bo
         return Err(format!("its `length` is {}, but only {} bytes follow", line.length, rest.len()));
     }
     let mut head = head.clone();
+    head.headers.remove("accept-encoding");
     head.uri = uri_of(&head.uri, machine, &line.path).ok_or_else(|| {
         format!("{} is not the path of a call: give a function, `-/apply` or `-/query`", shown(&line.path))
     })?;

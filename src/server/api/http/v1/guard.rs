@@ -116,7 +116,7 @@ impl ApiGuard {
             response.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
             response
                 .insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(RESPONSE_HEADERS));
-            response.insert(header::VARY, HeaderValue::from_static("origin"));
+            response.append(header::VARY, HeaderValue::from_static("origin"));
         }
     }
 }

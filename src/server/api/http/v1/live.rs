@@ -18,8 +18,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::calls::outcome_response;
+use super::compression::{MessageWriter, accepts_gzip, mark_as_gzip};
 use super::events::{EVENT_STREAM, event_stream};
-use super::input::{BodyLimit, QueryString};
+use super::input::{BodyLimit, QueryString, single_header};
 use super::live_request::{self, CallLabel, LabeledRequest};
 use super::members::JsonMembers;
 use super::problem::{self, Problem};
@@ -32,7 +33,8 @@ use crate::api::unsent::UnsentCounter;
 use crate::error::Error;
 use crate::interface::json_string;
 use crate::machine::outcome::Outcome;
-use crate::messages::live::{LiveAnswer, LiveUpdate};
+use crate::messages::live::LiveAnswer;
+use crate::node::{EncodedAnswer, EncodedUpdate};
 
 /// Time for a client to take a message.
 pub const SEND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -64,6 +66,7 @@ pub struct HttpFeed {
     labels: Vec<CallLabel>,
     client: ClientCheck,
     busy: Busy,
+    writer: MessageWriter,
     pub unsent: UnsentCounter,
 }
 
@@ -93,7 +96,9 @@ impl Admitted<'_> {
         let is_limited = self.caller.is_stranger() && bytes_max > STRANGERS_LIMIT.bytes_max;
         let limit = if is_limited { STRANGERS_LIMIT } else { BodyLimit { bytes_max, remedy } };
         let bytes = self.read_body(body, limit).await?;
-        let request = live_request::from_json(machine, JsonMembers::parse(&bytes)?)?;
+        let encodings = single_header(self.head, "statehouse-encodings")?;
+        let accepted = live_request::accepted_encodings(encodings, accepts_gzip(self.head));
+        let request = live_request::from_json(machine, JsonMembers::parse(&bytes)?, accepted)?;
         let (feed, first) = self.open_feed(request, None).await?;
         feed.into_response(first, EventForm::Messages).await
     }
@@ -111,7 +116,7 @@ impl Admitted<'_> {
         let request = live_request::from_query_string(self.head, machine, name, parameters)?;
         let (feed, first) = self.open_feed(request, None).await?;
         // A crash depends on the state, so the next answer may be good.
-        if let Some(LiveAnswer { outcome: Err(error), .. }) = first.answers.first()
+        if let Some(LiveAnswer { outcome: Err(error), .. }) = first.update.answers.first()
             && !matches!(error, Error::Guest(_))
         {
             return Err(error.clone().into());
@@ -124,7 +129,7 @@ impl Admitted<'_> {
         &self,
         LabeledRequest { request, labels }: LabeledRequest,
         replaced: Option<HttpFeed>,
-    ) -> Result<(HttpFeed, LiveUpdate), Problem> {
+    ) -> Result<(HttpFeed, EncodedUpdate), Problem> {
         let (replaced, busy) = match replaced {
             Some(HttpFeed { stream, busy, .. }) => (Some(stream), busy),
             None => (None, self.begin_stream()?),
@@ -134,38 +139,71 @@ impl Admitted<'_> {
         let (stream, first) = opened.await?;
         client.run()?;
         let unsent = UnsentCounter::of(&self.caller, &self.api.context.node);
-        Ok((HttpFeed { stream, machine, labels, client, busy, unsent }, first))
+        let is_gzip =
+            first.encodings.iter().flatten().any(|it| matches!(it.answer, EncodedAnswer::Deflated(_)));
+        let writer = MessageWriter::new(is_gzip);
+        Ok((HttpFeed { stream, machine, labels, client, busy, writer, unsent }, first))
     }
 }
 
 impl HttpFeed {
     /// Waits for the next update. An error ends the stream. Cancel safe.
-    pub async fn next(&mut self) -> Result<LiveUpdate, Error> {
+    pub async fn next(&mut self) -> Result<EncodedUpdate, Error> {
         let update = self.stream.next().await?;
         self.client.run()?;
         Ok(update)
     }
 
-    /// An update as one line of JSON. `request` is the number of the request on a WebSocket.
-    pub async fn message(&mut self, update: LiveUpdate, request: Option<u64>) -> String {
-        let request = request.map(|number| format!(r#""request":{number},"#)).unwrap_or_default();
+    /// An update as a message for the request with this number on a WebSocket.
+    pub async fn message(&mut self, update: EncodedUpdate, request: u64) -> Vec<u8> {
+        self.writer.push(&format!(r#"{{"request":{request},"#));
+        self.write_members(update).await;
+        self.writer.push("}");
+        self.writer.take()
+    }
+
+    /// Writes the members of an update's JSON object, on one line.
+    async fn write_members(&mut self, EncodedUpdate { update, encodings }: EncodedUpdate) {
         let reset = if update.is_reset { r#""reset":true,"# } else { "" };
-        let mut text = format!(
-            r#"{{{request}"position":"{}","index":"{}","revision":"{}",{reset}"answers":["#,
+        self.writer.push(&format!(
+            r#""position":"{}","index":"{}","revision":"{}",{reset}"answers":["#,
             update.position, update.index.0, update.revision.0
-        );
-        for (number, answer) in update.answers.into_iter().enumerate() {
+        ));
+        for (number, (answer, encoding)) in update.answers.into_iter().zip(encodings).enumerate() {
             let CallLabel { id, function } = &self.labels[answer.call];
-            let comma = if number == 0 { "" } else { "," };
-            text += &format!(r#"{comma}{{"id":{},"hash":"{}","#, json_string(id), answer.hash);
-            if let (Ok(Ok(bytes)), None) = (&answer.outcome, function) {
-                text += &format!(r#""status":200,"bytes":"{}"}}"#, BASE64.encode(bytes));
+            let (comma, is_json) = (if number == 0 { "" } else { "," }, function.is_some());
+            self.writer.push(&format!(r#"{comma}{{"id":{},"hash":"{}","#, json_string(id), answer.hash));
+            if let Some(encoding) = encoding {
+                self.write_encoded(&encoding.answer, is_json);
+            } else if let (Ok(Ok(bytes)), false) = (&answer.outcome, is_json) {
+                self.writer.push(&format!(r#""status":200,"bytes":"{}""#, BASE64.encode(bytes)));
             } else {
                 let (status, body) = self.status_and_body(answer).await;
-                text.extend([r#""status":"#, status.as_str(), r#","body":"#, body.as_str(), "}"]);
+                self.writer.push(&format!(r#""status":{},"body":{body}"#, status.as_str()));
             }
+            self.writer.push("}");
         }
-        text + "]}"
+        self.writer.push("]");
+    }
+
+    fn write_encoded(&mut self, answer: &EncodedAnswer, is_json: bool) {
+        self.writer.push(r#""status":200,"#);
+        let (name, quote) = match answer {
+            EncodedAnswer::Packed { base, is_gzip, .. } => {
+                if let Some(base) = base {
+                    self.writer.push(&format!(r#""base":"{base}","#));
+                }
+                if *is_gzip {
+                    self.writer.push(r#""gzip":true,"#);
+                }
+                ("data", "\"")
+            }
+            _ if is_json => ("body", ""),
+            _ => ("bytes", "\""),
+        };
+        self.writer.push(&format!(r#""{name}":{quote}"#));
+        self.writer.push_answer(answer);
+        self.writer.push(quote);
     }
 
     async fn status_and_body(&mut self, answer: LiveAnswer) -> (StatusCode, String) {
@@ -186,36 +224,61 @@ impl HttpFeed {
     }
 
     /// An update as a server-sent event. An error ends the stream.
-    async fn event(&mut self, mut update: LiveUpdate, form: EventForm) -> Result<String, Error> {
-        if let EventForm::Messages = form {
-            return Ok(format!("data: {}\n\n", self.message(update, None).await));
+    async fn event(&mut self, update: EncodedUpdate, form: EventForm) -> Result<Vec<u8>, Error> {
+        match form {
+            EventForm::Messages => {
+                self.writer.push("data: {");
+                self.write_members(update).await;
+                self.writer.push("}");
+            }
+            EventForm::Plain => self.write_plain(update).await?,
         }
-        let Some(answer) = update.answers.pop() else { return Ok(":\n\n".into()) };
-        if let Err(lost @ (Error::Denied(_) | Error::Unauthenticated(_))) = &answer.outcome {
-            return Err(lost.clone());
+        self.writer.push("\n\n");
+        Ok(self.writer.take())
+    }
+
+    async fn write_plain(&mut self, encoded: EncodedUpdate) -> Result<(), Error> {
+        let EncodedUpdate { mut update, mut encodings } = encoded;
+        match (update.answers.pop(), encodings.pop().flatten()) {
+            (None, _) => self.writer.push(":"),
+            (_, Some(encoding)) => {
+                self.writer.push(&format!("id: {}\ndata: ", update.position));
+                self.writer.push_answer(&encoding.answer);
+            }
+            (Some(answer), None) => {
+                if let Err(lost @ (Error::Denied(_) | Error::Unauthenticated(_))) = &answer.outcome {
+                    return Err(lost.clone());
+                }
+                let (status, body) = self.status_and_body(answer).await;
+                let name = if status == StatusCode::OK { "" } else { "event: failure\n" };
+                self.writer.push(&format!("{name}id: {}\ndata: {body}", update.position));
+            }
         }
-        let (status, body) = self.status_and_body(answer).await;
-        let name = if status == StatusCode::OK { "" } else { "event: failure\n" };
-        Ok(format!("{name}id: {}\ndata: {body}\n\n", update.position))
+        Ok(())
     }
 
     /// The stream runs on a task of its own: the library does not poll a body whose client reads nothing, so
     /// the stream would outlast its token.
-    async fn into_response(mut self, first: LiveUpdate, form: EventForm) -> Result<Response, Problem> {
+    async fn into_response(mut self, first: EncodedUpdate, form: EventForm) -> Result<Response, Problem> {
         let first = self.event(first, form).await?;
         let (machine_id, (sender, receiver)) = (self.stream.machine_id(), mpsc::channel(1));
-        let task = tokio::spawn(async move { self.forward(first, sender, form).await });
-        let last = stream::once(task).filter_map(|ended| {
-            ready(ended.ok().and_then(Result::err).map(|why| Problem::from(why).to_event().into()))
+        let is_gzip = self.writer.is_gzip();
+        let task = tokio::spawn(async move {
+            let why = self.forward(first, sender, form).await.err()?;
+            Some(Bytes::from(self.writer.finish(Problem::from(why).to_event())))
         });
-        let texts = ReceiverStream::new(receiver).chain(last);
-        Ok(event_stream(machine_id, texts))
+        let last = stream::once(task).filter_map(|ended| ready(ended.ok().flatten()));
+        let mut response = event_stream(machine_id, ReceiverStream::new(receiver).chain(last));
+        if is_gzip {
+            mark_as_gzip(&mut response);
+        }
+        Ok(response)
     }
 
     /// Sends events until the client has left, or an error ends the stream.
     async fn forward(
         &mut self,
-        mut text: String,
+        mut text: Vec<u8>,
         sender: mpsc::Sender<Bytes>,
         form: EventForm,
     ) -> Result<(), Error> {

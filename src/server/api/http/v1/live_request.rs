@@ -5,12 +5,14 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::calls::{encode, encode_query_string};
+use super::compression::accepts_gzip;
 use super::input::{QueryString, shown, single_header};
 use super::members::JsonMembers;
 use crate::api::live::{CALLS_MAX, CallInput, StreamCall, StreamRequest};
 use crate::error::Error;
 use crate::id::Index;
 use crate::interface::{Function, json_elements};
+use crate::node::{AcceptedEncodings, AnswerSyntax};
 
 /// Maximum size of the id of a call.
 pub const ID_BYTES_MAX: usize = 64;
@@ -30,8 +32,19 @@ pub struct CallLabel {
     pub function: Option<String>,
 }
 
+/// Reads a list such as `patch, gzip`. Unknown names are ignored, since a client may be newer.
+pub fn accepted_encodings(list: Option<&str>, accepts_gzip_stream: bool) -> AcceptedEncodings {
+    let has = |name: &str| list.unwrap_or_default().split(',').any(|it| it.trim().eq_ignore_ascii_case(name));
+    let (patch, gzip) = (has("patch"), has("gzip"));
+    AcceptedEncodings { patch, gzip, gzip_stream: accepts_gzip_stream && !patch && !gzip }
+}
+
 /// Reads an object with many calls. Their arguments are checked later, each by itself.
-pub fn from_json(machine: &str, mut members: JsonMembers<'_>) -> Result<LabeledRequest, Error> {
+pub fn from_json(
+    machine: &str,
+    mut members: JsonMembers<'_>,
+    accepted: AcceptedEncodings,
+) -> Result<LabeledRequest, Error> {
     let list = members.take("calls");
     let after = members.take_text("after")?.unwrap_or_default();
     let min_index = Index(members.take_number("min-index")?.unwrap_or(0));
@@ -54,7 +67,8 @@ pub fn from_json(machine: &str, mut members: JsonMembers<'_>) -> Result<LabeledR
         calls.push(call);
         labels.push(label);
     }
-    Ok(LabeledRequest { request: StreamRequest { machine: machine.into(), calls, after, min_index }, labels })
+    let request = StreamRequest { machine: machine.into(), calls, after, min_index, accepted };
+    Ok(LabeledRequest { request, labels })
 }
 
 fn read_call(text: &str, earlier: &[CallLabel]) -> Result<(StreamCall, CallLabel), Error> {
@@ -83,7 +97,8 @@ fn read_call(text: &str, earlier: &[CallLabel]) -> Result<(StreamCall, CallLabel
         }
         _ => return Err(Error::Invalid("give either `function` with its `arguments`, or `bytes`".into())),
     };
-    Ok((StreamCall { input, hash, refresh_ms }, CallLabel { id, function }))
+    let syntax = if function.is_some() { AnswerSyntax::Json } else { AnswerSyntax::Base64 };
+    Ok((StreamCall { input, syntax, hash, refresh_ms }, CallLabel { id, function }))
 }
 
 /// Reads the GET of one query.
@@ -103,7 +118,9 @@ pub fn from_query_string(
     let words = parameters.into_words()?;
     let encode = move |function: &Function| encode_query_string(function, words.clone());
     let input = CallInput::Function { name: name.into(), encode: Box::new(encode) };
-    let calls = vec![StreamCall { input, hash: String::new(), refresh_ms }];
+    let accepted = accepted_encodings(None, accepts_gzip(head));
+    let calls = vec![StreamCall { input, syntax: AnswerSyntax::Json, hash: String::new(), refresh_ms }];
     let labels = vec![CallLabel { id: String::new(), function: Some(name.into()) }];
-    Ok(LabeledRequest { request: StreamRequest { machine: machine.into(), calls, after, min_index }, labels })
+    let request = StreamRequest { machine: machine.into(), calls, after, min_index, accepted };
+    Ok(LabeledRequest { request, labels })
 }

@@ -8,7 +8,7 @@
 //!
 //! # Layout
 //! - `guard`: which clients and which pages are served; `route`: paths and methods
-//! - `input`: reads bodies, headers and query strings; `problem`: writes errors
+//! - `input`: reads bodies, headers and query strings; `problem`: writes errors; `compression`: gzip
 //! - `calls`: commands and queries; `batch`: many of them in one request
 //! - `exactly_once`: the headers for keys and sessions; `hooks`: signed webhooks of other services
 //! - `resources`: logins, leases and sessions; `events`: event streams
@@ -18,6 +18,7 @@
 
 mod batch;
 mod calls;
+mod compression;
 mod events;
 mod exactly_once;
 mod guard;
@@ -54,6 +55,7 @@ use crate::api::{ServiceContext, audit};
 use crate::error::Error;
 use crate::interface::Interface;
 use crate::limit::Limit;
+use crate::node::json_line;
 
 /// The beginning of all paths of the API.
 pub const PREFIX: &str = "/v1/";
@@ -166,6 +168,12 @@ impl HttpApi {
         let answer = match entry {
             None => answer.await,
             Some(entry) => Box::pin(audit::follow(entry, answer, code_of)).await,
+        };
+        let answer = match answer {
+            Ok(large) if compression::is_worthwhile(head, &large) => {
+                Ok(Box::pin(request.compress(large)).await)
+            }
+            answer => answer,
         };
         let Route::Machine(machine, _) = route else { return answer };
         answer.map_err(|problem| problem.redacted(|error| request.redact(machine, error)))
@@ -313,12 +321,4 @@ fn streamed(content_type: &'static str, body: Body) -> Response {
     // nginx would hold the pieces back until its buffer is full.
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     response
-}
-
-/// The text of a guest's bytes, if they are one JSON value. It is on one line, and otherwise unchanged.
-fn json_line(bytes: &[u8]) -> Option<String> {
-    let text = str::from_utf8(bytes).ok()?;
-    serde_json::from_str::<serde::de::IgnoredAny>(text).ok()?;
-    // JSON has line ends only between tokens.
-    Some(text.replace(['\n', '\r'], " "))
 }

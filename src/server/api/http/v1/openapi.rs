@@ -231,6 +231,8 @@ fn live_item(schemas: &mut Schemas) -> Value {
         "properties": {
             "id": id, "hash": { "type": "string" }, "status": { "type": "integer" }, "bytes": bytes,
             "body": { "description": "The query's answer if the status is 200, or else a problem." },
+            "data": bytes, "gzip": { "type": "boolean" },
+            "base": text("With `Statehouse-Encodings`: `data` is a patch of the answer with this hash."),
         },
         "required": ["id", "hash", "status"],
     });

@@ -28,7 +28,7 @@ use crate::api::audit;
 use crate::api::http::connections::HttpConnection;
 use crate::api::sites::header_text;
 use crate::error::Error;
-use crate::messages::live::LiveUpdate;
+use crate::node::EncodedUpdate;
 use crate::proto::MACHINE_ID;
 
 /// An accepted handshake. It travels in the extensions of its response.
@@ -105,7 +105,7 @@ impl SocketClient<'_> {
             let opened = Box::pin(self.subscribe(socket, message, number, replaced)).await;
             let (mut feed, mut update) = opened.inspect_err(|problem| self.api.count_error(problem))?;
             message = loop {
-                let text = feed.message(update, Some(*number)).await;
+                let text = feed.message(update, *number).await;
                 socket.send(feed.unsent.count(text)).await?;
                 update = tokio::select! {
                     message = socket.receive() => break message?,
@@ -122,11 +122,12 @@ impl SocketClient<'_> {
         message: Bytes,
         number: &mut u64,
         replaced: Option<HttpFeed>,
-    ) -> Result<(HttpFeed, LiveUpdate), Problem> {
+    ) -> Result<(HttpFeed, EncodedUpdate), Problem> {
         let (api, connection) = (self.api, self.connection);
         let mut members = JsonMembers::parse(&message)?;
         *number = members.take_number("request")?.unwrap_or(0);
         socket.set_part_bytes(members.take_number("part-bytes")?)?;
+        let accepted = live_request::accepted_encodings(members.take_text("encodings")?.as_deref(), false);
         let head = self.head_with_token(&mut members)?;
         let had_users = api.context.node.has_rules();
         api.guard.check(&api.context, &head, &connection.client)?;
@@ -134,7 +135,7 @@ impl SocketClient<'_> {
         let admitted = Admitted { api, connection, head: &head, caller, had_users };
         let opened = async {
             admitted.caller.check_known(&api.context.node, &self.machine)?;
-            admitted.open_feed(live_request::from_json(&self.machine, members)?, replaced).await
+            admitted.open_feed(live_request::from_json(&self.machine, members, accepted)?, replaced).await
         };
         match entry {
             None => opened.await,
