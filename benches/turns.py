@@ -10,7 +10,6 @@ than 256 MiB, or `doctor` does not name the heavy user.
 """
 
 import asyncio
-import base64
 import json
 import multiprocessing
 import os
@@ -23,9 +22,9 @@ import traceback
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from logins import ISSUER, issue_tokens
+
 COMPONENT = Path(__file__).resolve().parent.parent / "guests/chores/chores.component.wasm"
-# The node gets the keys from a file, and never contacts this address.
-ISSUER = "https://login.invalid"
 LIGHT_USERS = 100
 # A light query is as long as a list of 50 rows in JavaScript, which exceeds the short budget.
 LIGHT_STEPS = 200_000
@@ -167,34 +166,6 @@ async def one_call_ms(address: str, token: str, steps: int, padding: int) -> flo
         assert await connection.post("read", read(HEAVY_KEY, steps, padding)) == 200
         times.append((time.monotonic() - begun) * 1e3)
     return sorted(times)[2]
-
-
-def issue_tokens(folder: Path, users: list[str]) -> list[str]:
-    """Writes keys.json, and returns a token for each user."""
-
-    def openssl(line: str) -> bytes:
-        return subprocess.check_output(["openssl", *line.split()], cwd=folder)
-
-    def encode(content: bytes) -> str:
-        return base64.urlsafe_b64encode(content).decode().rstrip("=")
-
-    def token(user: str) -> str:
-        claims = {"iss": ISSUER, "aud": "app", "exp": int(time.time()) + 86_400, "sub": user}
-        signed = ".".join(
-            encode(json.dumps(part).encode()) for part in ({"alg": "EdDSA", "kid": "1"}, claims)
-        )
-        (folder / "signed").write_text(signed)
-        return f"{signed}.{encode(openssl('pkeyutl -sign -rawin -inkey key -in signed'))}"
-
-    openssl("genpkey -algorithm ed25519 -out key")
-    key = {
-        "kty": "OKP",
-        "crv": "Ed25519",
-        "kid": "1",
-        "x": encode(openssl("pkey -in key -pubout -outform DER")[-32:]),
-    }
-    (folder / "keys.json").write_text(json.dumps({"keys": [key]}))
-    return [token(user) for user in users]
 
 
 def measure(program: str, folder: Path, tokens: list[str], kind: str, seconds: int) -> Result:

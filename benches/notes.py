@@ -1,0 +1,157 @@
+"""Compares an application's load on Statehouse with Node and PostgreSQL. Start it with benches/notes/run.
+
+1,000 signed-in users on 100 connections read their newest notes, and add notes with idempotency keys. All
+servers listen on loopback, sync their writes, and take turns. Their data goes to $TMPDIR, which must be on a
+disk. A failed request ends the run.
+"""
+
+import argparse
+import itertools
+import json
+import os
+import shutil
+import statistics
+import subprocess
+import tempfile
+from contextlib import ExitStack
+from http.client import HTTPConnection
+from pathlib import Path
+from typing import Any
+
+from logins import ISSUER, issue_tokens
+
+HERE = Path(__file__).resolve().parent
+USERS = 1_000
+NOTES_MIN = 40_000
+PAGE = 20
+PEER = "Node and PostgreSQL"
+LANGUAGES = {"ts": "typescript", "python": "python", "go": "go", "rust": "rust"}
+# The share of writes, the notes of a read, and whether its arguments never repeat.
+LOADS = {
+    "pages": (0.1, PAGE, False),
+    "one note": (0.1, 1, False),
+    "unique pages": (0, PAGE, True),
+    "writes": (1, 0, False),
+}
+
+
+class Bench(ExitStack):
+    """Starts servers in a folder, and stops them at its exit."""
+
+    def __init__(self, program: Path, folder: Path) -> None:
+        super().__init__()
+        self.program, self.folder, self.numbers = program, folder, itertools.count(1)
+        self.tokens = issue_tokens(folder, [f"user{number}" for number in range(USERS)])
+        (folder / "tokens").write_text("\n".join(self.tokens))
+
+    def run(self, *words: object, user: str | None = None) -> str:
+        return subprocess.check_output([*map(str, words)], cwd=self.folder, text=True, user=user)
+
+    def start(self, *words: object) -> dict[str, Any]:
+        """Returns the JSON that a server prints when it is ready."""
+        server = subprocess.Popen([*map(str, words)], cwd=self.folder, stdout=subprocess.PIPE)
+        self.callback(self.enter_context(server).kill)
+        assert server.stdout
+        return dict(json.loads(server.stdout.readline()))
+
+    def build(self, language: str) -> Path:
+        project = self.folder / language
+        self.run(self.program, "module", "new", language, "--lang", language, "--typed")
+        for example in ["scenario.txt", "machine.test.js"]:
+            (project / example).unlink(missing_ok=True)
+        sources = HERE.parent / "tests/typed" / LANGUAGES[language] / "notes"
+        shutil.copytree(sources, project, dirs_exist_ok=True)
+        if language == "rust":
+            manifest = project / "Cargo.toml"
+            manifest.write_text(manifest.read_text().replace('"typed"', '"typed", "chrono"'))
+        self.run(self.program, "module", "build", project)
+        return project / f"{language}.component.wasm"
+
+    def peer(self) -> str:
+        data, user = self.folder / "postgres", "nobody" if os.geteuid() == 0 else None
+        data.mkdir()
+        if user:
+            self.folder.chmod(0o711)
+            shutil.chown(data, user)
+        control = ["pg_ctl", "-D", str(data)]
+        self.run(*control, "init", "-o", "--auth=trust --username=postgres --no-locale --no-sync", user=user)
+        self.run(*control, "start", "-l", data / "log", "-o", f"-h '' -k {data}", user=user)
+        self.callback(self.run, *control, "stop", "-m", "immediate", user=user)
+        self.run("npm", "install", "--prefix", "peer", "--no-audit", "--no-update-notifier", "pg@8")
+        script = shutil.copy(HERE / "notes/peer.mjs", self.folder / "peer")
+        return f"127.0.0.1:{self.start('node', script, data, 'keys.json')['port']}"
+
+    def cluster(self, component: Path, size: int) -> str:
+        """Returns the HTTP address of the machine's leader."""
+        ports = [word for flag in ["--client", "--peer", "--http"] for word in [flag, "127.0.0.1:0"]]
+
+        def node(name: str, *role: str) -> dict[str, str]:
+            place = ["--name", name, "--data-dir", f"data{next(self.numbers)}", *ports]
+            return dict(self.start(self.program, "serve", "--json", "--log", "error", *place, *role)["ready"])
+
+        first = node("n0", "--bootstrap")
+        for number in range(1, size):
+            node(f"n{number}", "--join", first["client"])
+        for line, last in [
+            ("machine create notes --module", component),
+            ("member transfer-leader --machine notes --to", "n0"),
+            ("role add", "author"),
+            ("role grant author call --machine notes --function", "*"),
+            (f"issuer add app {ISSUER} --audience app --role author --keys", "keys.json"),
+        ]:
+            self.run(self.program, "--endpoints", first["client"], "--timeout", 600, *line.split(), last)
+        return first["http"]
+
+    def load(self, address: str, name: str, seconds: int) -> tuple[float, float]:
+        """Returns the requests a second, and their 99th percentile in ms."""
+        options = ["-t1", "-c100", f"-d{seconds}", "--timeout", "30", "-s", str(HERE / "notes/load.lua")]
+        output = self.run("wrk", *options, f"http://{address}", "tokens", next(self.numbers), *LOADS[name])
+        requests, duration_us, p99_us, failed = map(float, output.split()[-4:])
+        assert not failed, f"{name}: {output}"
+        return requests / duration_us * 1e6, p99_us / 1e3
+
+    def fill(self, address: str) -> None:
+        """Adds the first notes, and checks that a user gets a whole page of their own."""
+        notes = 0.0
+        while notes < NOTES_MIN:
+            notes += self.load(address, "writes", 1)[0]
+        connection = HTTPConnection(address, timeout=30)
+        headers = {"Authorization": f"Bearer {self.tokens[0]}", "Content-Type": "application/json"}
+        connection.request("POST", "/v1/machines/notes/newest", json.dumps({"limit": PAGE}), headers)
+        page = json.load(connection.getresponse())
+        assert [note["owner"] for note in page] == ["app:user0"] * PAGE, page
+
+
+def compare(bench: Bench, servers: dict[str, str], load: str, rounds: int, seconds: int) -> None:
+    runs = [{name: bench.load(at, load, seconds) for name, at in servers.items()} for _ in range(rounds)]
+    for name in servers:
+        rates, waits = zip(*(run[name] for run in runs), strict=True)
+        ratio = statistics.median(run[name][0] / run[PEER][0] for run in runs)
+        print(
+            f"{load}, {name}: {statistics.median(rates):,.0f}/s ({min(rates):,.0f} to {max(rates):,.0f}), "
+            f"ratio {ratio:.2f}, p99 {statistics.median(waits):.0f} ms",
+            flush=True,
+        )
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("program", type=Path, help="an optimized statehouse")
+    parser.add_argument("machines", nargs="*", default=list(LANGUAGES), help="languages, or built components")
+    parser.add_argument("--nodes", type=int, nargs="+", default=[1, 3])
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--seconds", type=int, default=4)
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory() as folder, Bench(options.program.resolve(), Path(folder)) as bench:
+        servers = {PEER: bench.peer()}
+        for name in options.machines:
+            component = bench.build(name) if name in LANGUAGES else Path(name).resolve()
+            servers |= {f"{name} on {size}": bench.cluster(component, size) for size in options.nodes}
+        for address in servers.values():
+            bench.fill(address)
+        for load in LOADS:
+            compare(bench, servers, load, options.rounds, options.seconds)
+
+
+if __name__ == "__main__":
+    main()
