@@ -19,6 +19,7 @@ _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _EPOCH_DAY: Final = _EPOCH.toordinal()
 _MICROSECOND: Final = timedelta(microseconds=1)
 _INVERTED: Final = bytes(range(255, -1, -1))
+_DIGIT_PAIRS: Final = [f"{number:02}" for number in range(100)]
 _DATE: Final = "[0-9]{4}-[0-9][0-9]-[0-9][0-9]"
 _MINUTE: Final = "(?:[01][0-9]|2[0-3]):[0-5][0-9]"
 
@@ -47,8 +48,14 @@ class TimestampCodec(EverydayCodec):
             raise self.bad_value(value) from None
 
     def write(self, value: Any) -> str:
-        text = datetime.isoformat(self._in_utc(value))[:-6]
-        return f'"{text.removesuffix("000")}Z"'
+        # This takes less fuel than `isoformat`.
+        time, pair = self._in_utc(value), _DIGIT_PAIRS
+        year, micro = time.year, time.microsecond
+        fraction = f".{pair[micro // 10_000]}{pair[micro // 100 % 100]}{pair[micro % 100]}" if micro else ""
+        return (
+            f'"{pair[year // 100]}{pair[year % 100]}-{pair[time.month]}-{pair[time.day]}T'
+            f'{pair[time.hour]}:{pair[time.minute]}:{pair[time.second]}{fraction.removesuffix("000")}Z"'
+        )
 
     def encode_key(self, value: Any) -> bytes:
         return ((self._in_utc(value) - _EPOCH) // _MICROSECOND + _SIGN).to_bytes(8)

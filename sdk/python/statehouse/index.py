@@ -51,6 +51,9 @@ class Bounds(TypedDict, total=False):
     reverse: bool
 
 
+_BOUNDS: Final = Bounds.__optional_keys__
+
+
 class Index(Generic[K, V]):
     """The rows of a table in the order of some fields, and then of their keys. `Table.by` returns it.
 
@@ -84,19 +87,15 @@ class Index(Generic[K, V]):
         self, *values: object, limit: int | None = None, **bounds: Unpack[Bounds]
     ) -> Iterator[tuple[K, V]]:
         """Iterates over keys and values. It visits each row once, even if the loop moves it in the index."""
-        low, high = self._span(values, bounds)
-        steps = (item for _, item in self._rows(low, high, bounds, check_limit(limit)))
-        return Selection(steps, lambda: limit != 0 and any(self._rows(low, high, bounds, 1, is_scratch=True)))
+        return self._select(values, limit, bounds, slice(2))
 
     def keys(self, *values: object, limit: int | None = None, **bounds: Unpack[Bounds]) -> Iterator[K]:
         """Iterates over the keys of `items`."""
-        items = self.items(*values, limit=limit, **bounds)
-        return Selection((key for key, _ in items), lambda: bool(items))
+        return self._select(values, limit, bounds, 0)
 
     def values(self, *values: object, limit: int | None = None, **bounds: Unpack[Bounds]) -> Iterator[V]:
         """Iterates over the values of `items`."""
-        items = self.items(*values, limit=limit, **bounds)
-        return Selection((value for _, value in items), lambda: bool(items))
+        return self._select(values, limit, bounds, 1)
 
     def __iter__(self) -> Iterator[K]:
         return iter(self.keys())
@@ -121,10 +120,18 @@ class Index(Generic[K, V]):
         low, high = request.narrow(*self._span(values, bounds), bool(bounds.get("reverse")))
         return request.page(list(self._rows(low, high, bounds, request.count)))
 
+    def _select(
+        self, values: tuple[object, ...], limit: int | None, bounds: Bounds, part: int | slice
+    ) -> Selection[Any]:
+        low, high = self._span(values, bounds)
+        steps = (item[part] for _, item in self._rows(low, high, bounds, check_limit(limit)))
+        return Selection(steps, lambda: limit != 0 and any(self._rows(low, high, bounds, 1, is_scratch=True)))
+
     def _span(self, values: tuple[object, ...], bounds: Bounds) -> tuple[bytes, bytes]:
         self.table.check_described()
-        if bounds and (unknown := sorted(bounds.keys() - Bounds.__optional_keys__)):
-            raise TypeError(f"unknown argument `{unknown[0]}`: use start, after, end, reverse or limit")
+        if not _BOUNDS.issuperset(bounds):
+            unknown = min(bounds.keys() - _BOUNDS)
+            raise TypeError(f"unknown argument `{unknown}`: use start, after, end, reverse or limit")
         start, after, end = bounds.get("start"), bounds.get("after"), bounds.get("end")
         has_range = not (start is after is end is None)
         if len(values) + has_range > len(self.fields):
