@@ -222,6 +222,8 @@ static bool initialize(Bytes bundle, Refusal *refusal) {
     JS_RunGC(runtime);
     JSMemoryUsage usage;
     JS_ComputeMemoryUsage(runtime, &usage);
+    // A resident machine has one instance, which may replace the objects of its top level.
+    if (JS_IsUndefined(save.owner)) freeze_heap(js);
     JS_SetGCThreshold(runtime, usage.malloc_size + usage.malloc_size / 2 + GARBAGE_BYTES_MIN);
     return is_initialized = true;
 }

@@ -115,3 +115,61 @@ void next_entry(JSValue map, void **position, JSValue *key, JSValue *value) {
     *key = record->key;
     *value = record->value;
 }
+
+// Creates the built-in functions that each instance would otherwise create at their first use.
+static void create_built_ins(JSContext *context) {
+    struct list_head *link;
+    list_for_each(link, &context->rt->gc_obj_list) {
+        JSObject *object = (JSObject *)list_entry(link, JSGCObjectHeader, link);
+        if (JS_GC_TYPE(object) != JS_GC_OBJ_TYPE_JS_OBJECT) continue;
+        for (int at = 0; at < object->shape->prop_count; at++) {
+            JSShapeProperty *name = &get_shape_prop(object->shape)[at];
+            if ((name->flags & JS_PROP_TMASK) != JS_PROP_AUTOINIT) continue;
+            if (js_autoinit_get_id(&object->prop[at]) != JS_AUTOINIT_ID_PROP) continue;
+            if (JS_AutoInitProperty(context, object, name->atom, &object->prop[at], name) < 0) abort();
+        }
+    }
+}
+
+// Rare paths still count, so a frozen count drifts. It starts in the middle of the counts with that bit, and
+// beyond them all paths count again, far from zero and from an overflow.
+static void freeze_counts(JSRuntime *runtime) {
+    const int frozen = JS_FROZEN + JS_FROZEN / 2;
+    struct list_head *link;
+    list_for_each(link, &runtime->gc_obj_list) {
+        JSGCObjectHeader *object = list_entry(link, JSGCObjectHeader, link);
+        // Such a shape belongs to one object, which changes it in place.
+        if (JS_GC_TYPE(object) == JS_GC_OBJ_TYPE_SHAPE && !((JSShape *)object)->is_hashed) continue;
+        JS_REF_COUNT(object) = frozen;
+    }
+    for (int at = 1; at < runtime->atom_size; at++) {
+        if (!atom_is_free(runtime->atom_array[at])) JS_REF_COUNT(runtime->atom_array[at]) = frozen;
+    }
+}
+
+// Fills the holes of the heap, so that the allocations of an instance lie together. Leaves it room, because
+// growing a memory takes system calls.
+static void close_holes(JSRuntime *runtime) {
+    void *volatile room = malloc(512 << 10);
+    for (size_t size = 64 << 10; size >= 8; size /= 2) {
+        void *volatile block;
+        do block = malloc(size);
+        while (block && (uintptr_t)block < (uintptr_t)room);
+        free(block);
+    }
+    free(room);
+    for (int class = 0; class < JS_ARENA_BLOCK_SIZE_COUNT; class++) {
+        size_t size = arena_block_sizes[class] - sizeof(JSMallocBlockHeader);
+        while (!list_empty(&runtime->arena_state.free_arena_list[class])) js_arena_malloc(runtime, size);
+        // This block begins a new arena, and keeps it from being freed whenever it is empty.
+        js_arena_malloc(runtime, size);
+    }
+}
+
+void freeze_heap(JSContext *context) {
+    // A collection would reorder the list of objects.
+    JS_SetGCThreshold(context->rt, -1);
+    create_built_ins(context);
+    freeze_counts(context->rt);
+    close_holes(context->rt);
+}

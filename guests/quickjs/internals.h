@@ -44,3 +44,6 @@ bool add_entry(JSContext *context, JSValue map, JSValue key, JSValue value);
 uint32_t entry_count(JSValue map);
 // Borrows the entry after `*position`, which begins as NULL. There must be one.
 void next_entry(JSValue map, void **position, JSValue *key, JSValue *value);
+// Prepares the heap for short-lived instances, so that they write to few of its pages. Its objects are never
+// freed from then on.
+void freeze_heap(JSContext *context);

@@ -1,8 +1,6 @@
 // The store and the events for the library of typed machines, with bytes in the form that the codec uses.
 
-#include <stdlib.h>
-
-#include "engine.h"
+#include "codec/codec.h"
 
 typedef enum { GET, DELETE, SET, DELETE_SPAN, SCAN, EMIT } Operation;
 
@@ -52,6 +50,50 @@ static JSValue perform(JSContext *, JSValue, int, JSValue *arguments, int operat
     return JS_UNDEFINED;
 }
 
+// The arguments of `entryReader`.
+enum { INDEX_PLAN, INDEX_PREFIX, ROW_PLAN, ROW_PREFIX, ROW_TAG, READER_PARTS };
+
+// Reads the row whose key is a prefix and the rest of `key`.
+static JSValue read_row(const Plan *plan, Bytes prefix, Input key, Bytes tag) {
+    reset_buffer();
+    put_bytes(prefix.ptr, prefix.len);
+    put_bytes(key.at, key.end - key.at);
+    Bytes stored = buffered(), row;
+    if (!statehouse_machine_store_get(&stored, &row) || row.len == 0) return DECLINED;
+    reset_buffer();
+    Input input = {row.ptr, row.ptr + row.len, true};
+    JSValue value = skip_bytes(&input, tag.ptr, tag.len) ? read_value(plan, &input) : DECLINED;
+    bool is_whole = input.at == input.end;
+    free(row.ptr);
+    return is_whole ? value : decline(&value, 1);
+}
+
+// Returns the value of the row that an entry of an index refers to. Declines unless the row has that entry.
+static JSValue read_entry(JSContext *, JSValue, int, JSValue *arguments, int, JSValue *parts) {
+    const Plan *fields = plan_of(parts[INDEX_PLAN]), *row = plan_of(parts[ROW_PLAN]);
+    Bytes entry, index_prefix, row_prefix, tag;
+    if (fields->kind != RECORD || row->kind != RECORD || !narrow_of(arguments[0], &entry) ||
+        !narrow_of(parts[INDEX_PREFIX], &index_prefix) || !narrow_of(parts[ROW_PREFIX], &row_prefix) ||
+        !narrow_of(parts[ROW_TAG], &tag) || entry.len < index_prefix.len) {
+        return DECLINED;
+    }
+    const uint8_t *start = entry.ptr + index_prefix.len;
+    Input key = {start, entry.ptr + entry.len, false};
+    for (uint32_t at = 0; at < fields->count; at++) {
+        if (!skip_key(fields->members[at].plan, &key)) return DECLINED;
+    }
+    JSValue value = read_row(row, row_prefix, key, tag);
+    reset_buffer();
+    Input expected = {start, key.at, false};
+    bool is_current = put_key(fields, value) && skip_bytes(&expected, buffer.start, buffered().len);
+    reset_buffer();
+    return is_current && expected.at == expected.end ? value : decline(&value, 1);
+}
+
+static JSValue new_entry_reader(JSContext *, JSValue, int, JSValue *arguments) {
+    return JS_NewCFunctionData(js, read_entry, 1, 0, READER_PARTS, arguments);
+}
+
 void add_rows(JSValue codec) {
     static const JSCFunctionListEntry STORE[] = {
         JS_CFUNC_MAGIC_DEF("get", 1, perform, GET),
@@ -63,4 +105,5 @@ void add_rows(JSValue codec) {
     static const JSCFunctionListEntry EVENTS[] = {JS_CFUNC_MAGIC_DEF("emit", 2, perform, EMIT)};
     JS_SetPropertyStr(js, codec, "store", new_namespace(STORE, COUNT(STORE)));
     JS_SetPropertyStr(js, codec, "events", new_namespace(EVENTS, COUNT(EVENTS)));
+    JS_SetPropertyStr(js, codec, "entryReader", JS_NewCFunction(js, new_entry_reader, "", READER_PARTS));
 }

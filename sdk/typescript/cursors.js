@@ -7,6 +7,14 @@ import { KEY_BYTES_MAX } from "./keys.js";
 
 /** @typedef {{prefix: string, label: string}} Source A table or an index. */
 
+/**
+ * @param {string} subject
+ * @param {number} limit
+ */
+export function checkLimit(subject, limit) {
+  if (typeof limit !== "number" || limit >>> 0 !== limit) t.u32.encode(limit, `${subject}: limit`);
+}
+
 /** @param {string} binary */
 function toCursor(binary) {
   return btoa(binary).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
@@ -37,7 +45,7 @@ function fromCursor({ prefix, label }, cursor) {
  * @returns {{rows: R[], next: string | undefined}}
  */
 export function readPage(source, { span, reverse, cursor = "", limit }, read, keyOf) {
-  t.u32.encode(limit, `${source.label}: limit`);
+  checkLimit(source.label, limit);
   if (limit === 0) throw new TableError(BAD_ARGUMENTS, "the limit of a page is 0, and must be at least 1");
   if (cursor !== "") t.string.encode(cursor, `${source.label}: cursor`);
   const at = cursor.indexOf("~");

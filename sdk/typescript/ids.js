@@ -1,6 +1,5 @@
 // Generates the keys of tables whose keys are integers.
 
-import { above } from "./keys.js";
 import { binaryOf } from "./native.js";
 
 /** @import { Rows } from "./rows.js" */
@@ -10,7 +9,7 @@ const ID_BITS = { u8: 8n, u16: 16n, u32: 32n, u64: 64n, s8: 7n, s16: 15n, s32: 3
 
 /** @param {Rows} rows */
 function lastId(rows) {
-  return BigInt(binaryOf(rows.reading().host.store.get(`\0id\0${rows.binaryName}`) ?? "0"));
+  return BigInt(binaryOf(rows.reading().host.store.get(rows.idKey) ?? "0"));
 }
 
 /**
@@ -23,7 +22,7 @@ export function nextId(rows) {
   const bits = ID_BITS[keys.kind];
   if (!bits)
     throw new TypeError(`${label}: only integers are generated, not ${keys.wit()}: use \`set(key, value)\``);
-  const key = rows.reading().host.store.scan(prefix, above(prefix), 1, true)[0];
+  const key = rows.reading().host.store.scan(prefix, rows.end, 1, true)[0];
   const greatest = key === undefined ? 0n : BigInt(rows.decodeKey(key));
   const last = lastId(rows);
   const id = 1n + (greatest > last ? greatest : last);
@@ -37,7 +36,7 @@ export function nextId(rows) {
  * @param {number | bigint} id
  */
 export function recordId(rows, id) {
-  rows.writing().host.store.set(`\0id\0${rows.binaryName}`, `${id}`);
+  rows.writing().host.store.set(rows.idKey, `${id}`);
 }
 
 /**

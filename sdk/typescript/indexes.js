@@ -5,7 +5,7 @@ import { CodecError, DuplicateError, IndexNotReadyError, RowError } from "./erro
 import { show, toBinary, toUtf8 } from "./json.js";
 import { KEY_BYTES_MAX, above, endOfValue, lettersOf } from "./keys.js";
 import { Failures } from "./migration.js";
-import { accelerate, binaryOf, newPlan, planOf, textOf } from "./native.js";
+import { accelerate, binaryOf, entryReader, newPlan, planOf, textOf } from "./native.js";
 
 /** @import { Store } from "./call.js" */
 /** @import { Infer, Member } from "./codec.js" */
@@ -162,11 +162,14 @@ export class IndexEntries {
     this.definition = `${rows.version},${parts}`;
     this.prefix = entriesPrefix(rows.binaryName, this.definition);
     this.mark = markKey(rows.binaryName, this.definition);
+    const plan = newPlan("record", this.fields);
+    /** @type {(entry: string) => any} */
+    this.readEntry = entryReader(plan, this.prefix, planOf(rows.values), rows.prefix, rows.tag);
     /**
      * Returns the start that all entries with the same fields as this valid value have.
      * @type {(value: unknown) => string}
      */
-    this.startOf = accelerate("writeKey", newPlan("record", this.fields), this.prefix, (value) =>
+    this.startOf = accelerate("writeKey", plan, this.prefix, (value) =>
       this.fields.reduce((start, field) => start + field.encode(fieldOf(value, field)), this.prefix),
     );
   }

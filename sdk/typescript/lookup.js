@@ -1,7 +1,6 @@
 // Reads the rows of a table through an index.
 
-import { t } from "./codec.js";
-import { readPage } from "./cursors.js";
+import { checkLimit, readPage } from "./cursors.js";
 import { show } from "./json.js";
 import { KEY_BYTES_MAX, above } from "./keys.js";
 import { checkRange } from "./options.js";
@@ -28,6 +27,11 @@ import { SCAN_ROWS_FIRST, SCAN_ROWS_MAX } from "./rows.js";
  */
 
 /** @typedef {{prefix?: unknown, start?: unknown, end?: unknown, reverse?: unknown, limit?: number}} AnyRange */
+
+/**
+ * @template R
+ * @typedef {((key: string, value: any) => R) | undefined} Conversion Without one, the result is the value.
+ */
 
 const PAGE_OPTIONS = ["prefix", "start", "end", "reverse"];
 const RANGE_OPTIONS = [...PAGE_OPTIONS, "limit"];
@@ -124,7 +128,7 @@ export class Index {
    * @returns {Generator<V, void, undefined>}
    */
   values(range) {
-    return this.#iterate(range, (_, value) => value);
+    return this.#iterate(range, undefined);
   }
 
   [Symbol.iterator]() {
@@ -157,15 +161,16 @@ export class Index {
   /**
    * @template R
    * @param {any} given
-   * @param {(key: string, value: any) => R} convert
+   * @param {Conversion<R>} convert
    */
   #iterate(given, convert) {
     const index = this.#index;
     /** @type {AnyRange} */
     const range = given === undefined ? {} : given;
     checkRange(index.label, range, RANGE_OPTIONS);
-    if (range.limit !== undefined) t.u32.encode(range.limit, `${index.label}: limit`);
-    return this.#visit(spanOf(index, range), Boolean(range.reverse), range.limit ?? Infinity, convert);
+    const { limit } = range;
+    if (limit !== undefined) checkLimit(index.label, limit);
+    return this.#visit(spanOf(index, range), Boolean(range.reverse), limit ?? Infinity, convert);
   }
 
   /**
@@ -174,7 +179,7 @@ export class Index {
    * @param {[string, string]} span
    * @param {boolean} reverse
    * @param {number} limit
-   * @param {(key: string, value: any) => R} convert
+   * @param {Conversion<R>} convert
    * @returns {Generator<R, void, undefined>}
    */
   *#visit(span, reverse, limit, convert) {
@@ -183,18 +188,48 @@ export class Index {
     const call = rows.reading();
     index.checkReady(call.host.store);
     if (limit === 0) return;
-    // A change may move a row ahead of the loop.
-    const visited = call.isQuery ? undefined : new Set();
-    const read = call.isQuery ? rows.decode : rows.read;
-    const first = limit === Infinity ? SCAN_ROWS_FIRST : Math.min(limit, SCAN_ROWS_MAX);
-    for (const entry of rows.scan(span, reverse, (_, key) => key, first)) {
-      const key = index.keyOf(entry);
-      const row = visited?.has(key) ? undefined : call.host.store.get(key);
-      const value = row === undefined ? undefined : read(row, key);
-      if (!value || !entry.startsWith(index.startOf(value))) continue;
-      visited?.add(key);
-      yield convert(key, value);
-      if (--limit === 0) return;
+    let count = limit === Infinity ? SCAN_ROWS_FIRST : Math.min(limit, SCAN_ROWS_MAX);
+    if (!call.isQuery) {
+      // A change may move a row ahead of the loop.
+      const visited = new Set();
+      for (const entry of rows.scan(span, reverse, (_, key) => key, count)) {
+        const key = index.keyOf(entry);
+        const value = visited.has(key) ? undefined : this.#read(entry, key, rows.read);
+        if (!value) continue;
+        visited.add(key);
+        yield convert ? convert(key, value) : value;
+        if (--limit === 0) return;
+      }
+      return;
     }
+    // Nothing changes during a query, so its loop needs no second generator, and often no keys.
+    const { readEntry } = index;
+    for (let start = span[0], end = span[1]; start < end; count = Math.min(2 * count, SCAN_ROWS_MAX)) {
+      const pairs = call.host.store.scan(start, end, count, reverse);
+      const { length } = pairs;
+      for (let at = 0; at < length; at += 2) {
+        const entry = pairs[at];
+        const value = readEntry(entry) ?? this.#read(entry, index.keyOf(entry), rows.decode);
+        if (!value) continue;
+        yield convert ? convert(index.keyOf(entry), value) : value;
+        if (--limit === 0) return;
+      }
+      if (length === 0) return;
+      if (reverse) end = pairs[length - 2];
+      else start = `${pairs[length - 2]}\0`;
+    }
+  }
+
+  /**
+   * Returns the value of an entry's row, if that row still has the entry.
+   * @param {string} entry
+   * @param {string} key
+   * @param {IndexEntries["rows"]["decode"]} decode
+   */
+  #read(entry, key, decode) {
+    const index = this.#index;
+    const row = index.rows.reading().host.store.get(key);
+    const value = row === undefined ? undefined : decode(row, key);
+    return value && entry.startsWith(index.startOf(value)) ? value : undefined;
   }
 }

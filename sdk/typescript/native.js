@@ -28,6 +28,8 @@ import { fromBinary, fromUtf8, textToBinary, toBinary } from "./json.js";
  * @property {(kind: string, members: unknown[][], prototype?: object) => Plan} plan
  * @property {<F>(operation: Operation, plan: Plan, prefix: string, general: F) => F} accelerate
  * @property {(binary: string) => Uint8Array} toArray
+ * @property {(fields: Plan, indexPrefix: string, values: Plan, rowPrefix: string, tag: string) =>
+ *   (entry: string) => any} [entryReader] The engine of 0.4.0 lacks it.
  * @property {Store} store
  * @property {Host["events"]} events
  */
@@ -41,6 +43,12 @@ const native = Reflect.get(globalThis, Symbol.for("statehouse.codec.2"));
  * @type {Native["accelerate"]}
  */
 export const accelerate = native?.accelerate ?? ((_operation, _plan, _prefix, general) => general);
+
+/**
+ * Returns a function that reads the row of an index's entry from the store. Its result is the row's value, or
+ * `null` if the row needs the general codec or no longer has that entry.
+ */
+export const entryReader = native?.entryReader ?? (() => () => null);
 
 /** @type {WeakMap<AnyType, Plan>} */
 const plans = new WeakMap();

@@ -51,6 +51,8 @@ export function checkRange(subject, range, known) {
       `${subject}: expected a range such as { start, end } or { prefix }, found ${show(range)}: ${remedy}`,
     );
   }
-  const wrong = Object.keys(range).find((key) => !known.includes(key));
-  if (wrong) throw new TypeError(`${subject}: a range has ${known.join(", ")}, not ${wrong}`);
+  const keys = Object.keys(range);
+  for (let at = 0, key = keys[0]; key !== undefined; key = keys[++at]) {
+    if (!known.includes(key)) throw new TypeError(`${subject}: a range has ${known.join(", ")}, not ${key}`);
+  }
 }

@@ -75,6 +75,9 @@ export class Rows {
     this.label = `table ${name}`;
     this.binaryName = textToBinary(storedName);
     this.prefix = `${this.binaryName}\0`;
+    this.end = above(this.prefix);
+    /** The store's key of the last generated id. */
+    this.idKey = `\0id\0${this.binaryName}`;
     this.tag = tagOf(this.version);
     /** The conversion of each former version, with the engine's codecs. */
     this.quickSteps = former.map(({ type, convert }, at) => ({
@@ -235,7 +238,7 @@ export class Rows {
    */
   storedRows(after, limit) {
     const start = after === undefined ? this.prefix : `${after}\0`;
-    const pairs = this.reading().host.store.scan(start, above(this.prefix), limit, false);
+    const pairs = this.reading().host.store.scan(start, this.end, limit, false);
     return Array.from({ length: pairs.length / 2 }, (_, at) => [pairs[2 * at], pairs[2 * at + 1]]);
   }
 

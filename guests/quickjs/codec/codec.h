@@ -138,6 +138,7 @@ JSValue decline(JSValue *values, uint32_t count);
 JSValue new_array(JSValue *values, uint32_t count);
 bool put_value(const Plan *plan, JSValue value);
 JSValue read_key(const Plan *plan, Input *input);
+bool skip_key(const Plan *plan, Input *input);
 bool put_key(const Plan *plan, JSValue value);
 
 // Makes room for more bytes, and returns their place.

@@ -173,3 +173,45 @@ JSValue read_key(const Plan *plan, Input *input) {
         return DECLINED;
     }
 }
+
+static bool skip_count(Input *input, ptrdiff_t count) {
+    if (input->end - input->at < count) return false;
+    input->at += count;
+    return true;
+}
+
+// Skips the next byte with this value, and all bytes before it.
+static bool skip_through(Input *input, uint8_t last) {
+    const uint8_t *found = memchr(input->at, last, input->end - input->at);
+    return found && skip_count(input, found + 1 - input->at);
+}
+
+// Skips one field of an index.
+bool skip_key(const Plan *plan, Input *input) {
+    switch (plan->kind) {
+    case STRING:
+    case BASE64:
+    case ENUM:
+        while (skip_through(input, 0)) {
+            if (skip(input, 1)) return true;
+        }
+        return false;
+    case INTEGER:
+    case FLOAT:
+    case FLOAT32:
+    case TIMESTAMP:
+    case DATE:
+        return skip_count(input, 8);
+    case OPTION:
+        return skip(input, 0) || (skip(input, 1) && skip_key(plan->members[0].plan, input));
+    case DECIMAL:
+        if (skip(input, 1)) return skip_count(input, 1) && skip_through(input, 0xff);
+        return skip(input, 2) || (skip_count(input, 2) && skip_through(input, 0));
+    case BOOL:
+        return skip_count(input, 1);
+    case UUID:
+        return skip_count(input, 16);
+    default:
+        return false;
+    }
+}

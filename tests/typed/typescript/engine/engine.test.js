@@ -13,8 +13,21 @@ const [seed, count] = [Number(process.env["SEED"] ?? 1), Number(process.env["COU
 const path = (/** @type {string} */ name) => fileURLToPath(new URL(name, import.meta.url));
 
 const module = new WebAssembly.Module(readFileSync(path("../../../../guests/quickjs/quickjs.wasm")));
-/** The cases use no import. The engine itself reads the clock and random bytes, which stay 0. */
-const imports = new Proxy({}, { get: () => new Proxy({}, { get: () => () => 0 }) });
+const bytesAt = (at = 0, length = 0) => Buffer.from(engine.memory.buffer, at, length);
+const rows = new Map();
+/** @type {Record<string | symbol, (...words: number[]) => unknown>} */
+const store = {
+  set: (key, keyLength, value, length) =>
+    rows.set(bytesAt(key, keyLength).toString("hex"), Buffer.from(bytesAt(value, length))),
+  get(key, keyLength, result) {
+    const row = rows.get(bytesAt(key, keyLength).toString("hex"));
+    const at = row && engine.cabi_realloc(0, 0, 1, row.length);
+    row?.copy(bytesAt(at, row.length));
+    new Uint32Array(engine.memory.buffer, result, 3).set(row ? [1, at, row.length] : [0]);
+  },
+};
+/** The engine itself reads the clock and random bytes, which stay 0. */
+const imports = new Proxy({}, { get: () => new Proxy({}, { get: (_, name) => store[name] ?? (() => 0) }) });
 /** @type {any} */
 const engine = new WebAssembly.Instance(module, imports).exports;
 
@@ -92,6 +105,20 @@ test("deep JSON and the legacy properties of RegExp fail by name", () => {
 
 test("the engine's codec agrees with the general one", () => {
   assert.match(query(`compare(${seed}, ${count})`), /^{"agreed":[1-9]\d*,"declined":[1-9]\d*}$/);
+});
+
+test("the engine reads the row of a current entry, and declines a stale one", () => {
+  assert.equal(query("compareEntries()"), "120");
+});
+
+test("the objects of the top level can change, and outlive collections of garbage", () => {
+  query("frozen.list.push({ number: 2 }), frozen.self = frozen, globalThis.first = frozen.list.shift()");
+  const before = engine.memory.buffer.byteLength;
+  const litter =
+    "for (let n = 0; n < 3000; n++) { const cycle = [frozen, new Uint8Array(1e5)]; cycle.push(cycle) }";
+  assert.equal(query(`(() => { ${litter} })()`), "undefined");
+  assert.ok(engine.memory.buffer.byteLength < before + 1e8);
+  assert.equal(query("JSON.stringify([first, frozen.self.list])"), '[{"number":1},[{"number":2}]]');
 });
 
 test("every power of two has the shortest digits", () => {

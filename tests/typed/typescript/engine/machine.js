@@ -6,6 +6,9 @@ import { exportsOf } from "../../../../src/toolchain/javascript/scripts/guest/ex
 import { guardIntl } from "../../../../src/toolchain/javascript/scripts/guest/intl.js";
 import { play } from "./cases.js";
 import { compare } from "./codecs.js";
+import { compareEntries } from "./entries.js";
+
+Object.assign(globalThis, { compareEntries, frozen: { list: [{ number: 1 }] } });
 
 /** @type {(position: unknown, request: Uint8Array) => string} */
 function query(_, request) {

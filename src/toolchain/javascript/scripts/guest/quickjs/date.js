@@ -178,7 +178,8 @@ define(Date, { parse });
 
 export const PortableDate = new Proxy(Date, {
   construct(target, values, derived) {
-    if (values.length !== 1) return Reflect.construct(target, values, derived);
+    if (values.length !== 1 || typeof values[0] === "number")
+      return Reflect.construct(target, values, derived);
     const value = primitiveOf(values[0]);
     return Reflect.construct(target, [typeof value === "string" ? parse(value) : value], derived);
   },
