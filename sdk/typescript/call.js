@@ -55,6 +55,7 @@
  * @property {import("./dispatch.js").Machine} machine
  * @property {bigint} time
  * @property {boolean} isQuery
+ * @property {boolean} [isObserved] Whether it is a query with a blank position.
  * @property {import("./registry.js").Registry | undefined} tables Absent while a test reads any tables.
  * @property {import("./changes.js").Changes} [changes] From the first row whose value can be changed in place.
  * @property {import("./journal.js").Journal | undefined} [journal] During an inner call.

@@ -9,6 +9,7 @@ import { DUPLICATE, fromUtf8, isJsonObject, parse, show, toUtf8 } from "./json.j
 import * as messages from "./messages.js";
 import * as migration from "./migration.js";
 import { accelerate, binaryOf, callsPlan, planOf, textOf } from "./native.js";
+import { ASKED_POSITION, OBSERVE } from "./observed.js";
 import * as operator from "./operator.js";
 import { profileFor } from "./profile.js";
 import { Registry } from "./registry.js";
@@ -507,9 +508,14 @@ export class Machine {
     const text = request.length <= DESCRIBE.length && binaryOf(request);
     if (text === DESCRIBE) return this.wit;
     if (text === TABLES) return describe([...this.tables.byName.values()], [...new Set(this.tasks.values())]);
-    const outer = enter({ host, machine: this, tables: this.tables, time: position.time, isQuery: true });
+    if (text === OBSERVE) return '"observable"';
+    const isObserved = position.revision === 0n;
+    const context = new Context(position);
+    if (isObserved) Object.defineProperties(context, ASKED_POSITION);
+    const { time } = position;
+    const outer = enter({ host, machine: this, tables: this.tables, time, isQuery: true, isObserved });
     try {
-      return this.#dispatch("query", this.queries, request, new Context(position));
+      return this.#dispatch("query", this.queries, request, context);
     } catch (error) {
       throw error instanceof TableError ? rejection(error.code, error.message) : error;
     } finally {

@@ -36,13 +36,15 @@ type Reader interface {
 func (v *View) view() *View { return v }
 
 // Time returns the log's clock, which is the same on every replica and stands still during an input.
-func (v *View) Time() time.Time { return time.UnixMilli(int64(v.input.TimeMs)).UTC() }
+func (v *View) Time() time.Time {
+	return time.UnixMilli(int64(v.position("time", v.input.TimeMs))).UTC()
+}
 
 // Index returns the position in the machine's log.
-func (v *View) Index() uint64 { return v.input.Index }
+func (v *View) Index() uint64 { return v.position("index", v.input.Index) }
 
 // Revision returns the revision that a command's events will have. In a query it is that of the latest events.
-func (v *View) Revision() uint64 { return v.input.Revision }
+func (v *View) Revision() uint64 { return v.position("revision", v.input.Revision) }
 
 // User returns the sender of the input. There is none in a cluster without users, for an anonymous caller, when a lease
 // ends, and in timers and replies.

@@ -159,6 +159,8 @@ func handle(ctx *Context) ([]byte, *Refusal) {
 		if input.TimeMs == 0 && string(input.Bytes) == prepareQuery {
 			prepareInstance()
 			return []byte("null"), nil
+		} else if string(input.Bytes) == observeQuery {
+			return []byte(`"observable"`), nil
 		} else if string(input.Bytes) != describeQuery && string(input.Bytes) != tablesQuery {
 			return dispatch(ctx, roleQuery)
 		}

@@ -9,6 +9,7 @@ from .context import Context, TooManyLeasesError, UnknownLeaseError
 from .copies import LostChangeError
 from .index import Index
 from .machine import command, on_create, on_lease_end, on_upgrade, query, task
+from .observed import access_check
 from .outbox import (
     BadNameError,
     Call,
@@ -88,6 +89,7 @@ __all__ = [
     "UnknownCase",
     "UnknownLeaseError",
     "Variant",
+    "access_check",
     "call",
     "command",
     "formerly",

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from types import MethodType, ModuleType
 from typing import Any, NoReturn
 
-from . import calls, context, schema, sources, table
+from . import calls, context, observed, schema, sources, table
 from .codec import STRICT
 from .context import Context, NoMessagesError, TooManyLeasesError, UnknownLeaseError
 from .describe import describe
@@ -185,7 +185,7 @@ def behavior_of(module: ModuleType) -> type:
     sources.check_portable(module, list(sys.modules.values()))
     for remote in calls.declared:
         remote.prepare()
-    descriptions = {DESCRIBE: describe(machine).encode()}
+    descriptions = {DESCRIBE: describe(machine).encode(), observed.REQUEST: b'"observable"'}
 
     def find_tables() -> None:
         machine.set_tables(table.declared)
@@ -228,6 +228,9 @@ def behavior_of(module: ModuleType) -> type:
             if request in descriptions:
                 return descriptions[request]
             try:
+                if not at.revision:
+                    observed.is_active = True
+                    return machine.query(observed.ObservedContext(event), request)
                 return machine.query(new_context(event, at.index, at.time, at.revision), request)
             except RefusedError as refused:
                 raise _Err(_types.Refusal(refused.code, refused.message)) from None

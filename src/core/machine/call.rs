@@ -17,6 +17,7 @@ use crate::machine::event::{EventKind, EventRows};
 use crate::machine::guest::QueryView;
 use crate::machine::isolation::ISOLATION_ROW;
 use crate::machine::lease::{self, Lease, LeaseCounts};
+use crate::machine::observation::{Observation, QUESTION_PREFIX};
 use crate::machine::outbox::Origin;
 use crate::machine::outcome::Context;
 use crate::machine::overlay::{Overlay, Write};
@@ -174,6 +175,7 @@ struct CallData {
     user: String,
     /// Separates the random bytes of a query from those of its user's other queries.
     random_label: String,
+    observation: Option<Observation>,
     origin: Origin,
     owners: Owners,
     /// The cluster version whose rules apply to the batch.
@@ -211,6 +213,27 @@ impl CallState {
     pub fn with_random_label(mut self, random_label: String) -> CallState {
         self.0.random_label = random_label;
         self
+    }
+
+    /// The same for a query that gets a blank position.
+    #[doc(hidden)]
+    pub fn with_observation(mut self, observation: Observation) -> CallState {
+        self.0.observation = Some(observation);
+        self
+    }
+
+    /// The record of a query that is observed.
+    #[doc(hidden)]
+    pub fn observation(&self) -> Option<&Observation> {
+        self.0.observation.as_ref()
+    }
+
+    /// Records that the result of the current call may differ for the same rows and the same user.
+    #[doc(hidden)]
+    pub fn note_volatile(&self) {
+        if let Some(observation) = &self.0.observation {
+            observation.note_volatile();
+        }
     }
 
     /// Sets the user of the next input; empty if there is none.
@@ -252,6 +275,7 @@ impl CallState {
             history_first: applied_state.history_first,
             user: String::new(),
             random_label: String::new(),
+            observation: None,
             origin: Origin::Other,
             owners: Owners::default(),
             version: ClusterVersion::FIRST,
@@ -523,6 +547,11 @@ impl CallState {
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, CallError> {
         self.check_may_read("store.get")?;
         check_key(key)?;
+        if let Some(observation) = &self.0.observation
+            && let Some(question) = key.strip_prefix(QUESTION_PREFIX)
+        {
+            return observation.reply(question, &self.0.context, self.was_user_asked());
+        }
         Ok(self.0.overlay.get(Table::Store, key)?)
     }
 
@@ -683,6 +712,7 @@ impl CallState {
             Purpose::Query => lease::find(&self.0.overlay, id)?,
             purpose => return Err(CallError::Limit(format!("leases.remaining in {purpose:?}"))),
         };
+        self.note_volatile();
         let left = |lease: Lease| lease.end_ms(self.0.term_began_ms).saturating_sub(self.0.context.time);
         Ok(lease.map(left).ok_or(LeaseFailure::UnknownLease))
     }

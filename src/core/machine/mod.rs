@@ -25,6 +25,7 @@
 //! - `triggers`: applies the events of hooks and the occurrences of schedules once
 //! - `clock_step`: moves a machine's time forward or back; `erasure`: removes the host's data of an end user
 //! - `leak_check`: finds globals that carry one user's identity into another's input
+//! - `observation`: records whether the answer of a query can be reused
 //! - `principal`: the kind, name, roles and claims of a caller; `environment`: names such as `shop@staging`
 //! - [`guest`]: the interface to a running component; `wasm` implements it, tests have their own
 //! - [`view`]: the state that a batch starts from; `storage` implements it; `sort_key`: compares its keys
@@ -50,6 +51,7 @@ pub mod isolation;
 pub mod leak_check;
 pub mod lease;
 mod lease_ops;
+pub mod observation;
 pub mod outbox;
 pub mod outcome;
 pub mod overlay;

@@ -24,6 +24,7 @@ use crate::limit::Permit;
 use crate::machine::call::CallState;
 use crate::machine::call::limits::{ANSWER_BYTES_MAX, REFUSAL_BYTES_MAX};
 use crate::machine::guest::{Ending, Guest, Input, Instance, QueryView};
+use crate::machine::observation::BLANK_VIEW;
 use crate::machine::outcome::{Context, Refusal};
 use crate::machine::settings::Setting;
 
@@ -396,8 +397,9 @@ impl Live {
         request: &[u8],
         budget: Budget,
     ) -> (CallState, Ending) {
-        let QueryView { index, time, revision } = view;
-        let view = wit::View { index, time, revision };
+        let QueryView { index, time, .. } = view;
+        let shown = if call_state.observation().is_some() { BLANK_VIEW } else { view };
+        let view = wit::View { index: shown.index, time: shown.time, revision: shown.revision };
         let ended = self.call(call_state, budget, time, RandomScope::Query(index), |exports, store| {
             match exports {
                 Exported::Stored(it) => it.statehouse_machine_behavior().call_query(store, view, request),

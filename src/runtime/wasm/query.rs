@@ -9,6 +9,8 @@
 //! A guest may keep data in its globals. So a pool serves one machine, an instance serves one state of it,
 //! and an instance that has asked for its user serves only that user.
 
+use std::sync::Arc;
+
 use parking_lot::Mutex;
 
 use super::instance::{Budget, Live};
@@ -17,8 +19,11 @@ use super::module::LoadedComponent;
 use crate::error::Fault;
 use crate::id::Revision;
 use crate::limit::Permit;
+use crate::machine::batch::AppliedState;
 use crate::machine::call::CallState;
 use crate::machine::guest::{Ending, QueryView};
+use crate::machine::observation::{OBSERVABLE, OBSERVE_QUERY};
+use crate::machine::view::MemoryView;
 
 /// An instance is replaced after this many queries, which limits how much a guest can leak.
 pub const USES_MAX: u32 = 4_096;
@@ -36,6 +41,9 @@ const INSTANCE_BYTES: usize = 1 << 20;
 /// An instance that has grown by more is dropped: beside such a query, a new instance costs little.
 const GROWTH_BYTES_MAX: usize = 64 << 20;
 
+/// The budget for the question whether a guest can be observed. A busy computer must not change the result.
+const PROBE_BUDGET: Budget = Budget { fuel: 100_000_000, epoch_ticks: u64::MAX };
+
 /// The warm instances of one machine.
 pub struct QueryPool {
     module: LoadedComponent,
@@ -43,6 +51,7 @@ pub struct QueryPool {
     memory_bytes_max: usize,
     /// Whether the guest compares its caches with the store, so that an instance can serve several states.
     checks_caches: bool,
+    is_observable: bool,
     idle: Mutex<Vec<Warm>>,
 }
 
@@ -66,13 +75,58 @@ struct Warm {
 
 impl QueryPool {
     pub(super) fn new(module: LoadedComponent, seed: [u8; 32], memory_bytes_max: usize) -> QueryPool {
-        QueryPool { module, seed, memory_bytes_max, checks_caches: false, idle: Mutex::default() }
+        QueryPool {
+            module,
+            seed,
+            memory_bytes_max,
+            checks_caches: false,
+            is_observable: false,
+            idle: Mutex::default(),
+        }
     }
 
     /// Sets whether instances stay in use when the state changes.
     #[doc(hidden)]
     pub fn with_checked_caches(self, checks_caches: bool) -> QueryPool {
         QueryPool { checks_caches, ..self }
+    }
+
+    /// Asks a typed guest whether its queries can take a blank position.
+    #[doc(hidden)]
+    pub fn probed(self) -> Result<QueryPool, Fault> {
+        let view = QueryView { index: 0, time: 0, revision: 1 };
+        let call_state =
+            CallState::for_query(Arc::new(MemoryView::default()), view, &AppliedState::default());
+        let is_observable = match self.query_once(call_state, view, OBSERVE_QUERY, PROBE_BUDGET).1 {
+            Ending::Answer(answer) => answer == OBSERVABLE,
+            Ending::Fault(fault) => return Err(fault),
+            Ending::Refused(_) | Ending::Trapped(_) | Ending::Exhausted(_) => false,
+        };
+        Ok(QueryPool { is_observable, ..self })
+    }
+
+    /// Whether the guest has said that its queries can take a blank position.
+    #[doc(hidden)]
+    pub fn is_observable(&self) -> bool {
+        self.is_observable
+    }
+
+    /// Runs one query in an instance that serves no other.
+    #[doc(hidden)]
+    pub fn query_once(
+        &self,
+        call_state: CallState,
+        view: QueryView,
+        request: &[u8],
+        budget: Budget,
+    ) -> (CallState, Ending) {
+        match Live::make(&self.module, self.seed, self.memory_bytes_max) {
+            Ok(mut live) => {
+                let (call_state, ending) = live.query(call_state, view, request, budget);
+                (call_state, self.explained(ending, &live))
+            }
+            Err(fault) => (call_state, Ending::Fault(fault)),
+        }
     }
 
     /// Runs one query. After `Exhausted`, it is safe to run it again with a larger budget.
@@ -138,20 +192,25 @@ impl QueryPool {
         if warm.live.knows_user() {
             warm.user.get_or_insert_with(|| call_state.packed_user().to_owned());
         }
-        let ending = match ending {
-            Ending::Trapped(why) if warm.live.was_denied_memory() => {
+        let ending = self.explained(ending, &warm.live);
+        let was_full = warm.live.was_full();
+        if !was_full {
+            self.keep(warm);
+        }
+        (call_state, ending, was_full)
+    }
+
+    /// Names the limit on memory, if that has caused a trap.
+    fn explained(&self, ending: Ending, live: &Live) -> Ending {
+        match ending {
+            Ending::Trapped(why) if live.was_denied_memory() => {
                 let max = self.memory_bytes_max;
                 Ending::Trapped(format!(
                     "the guest asked for more memory than the {max} bytes that its machine may have: {why}"
                 ))
             }
             ending => ending,
-        };
-        let was_full = warm.live.was_full();
-        if !was_full {
-            self.keep(warm);
         }
-        (call_state, ending, was_full)
     }
 
     /// Drops the idle instances, for a machine that gets few queries.
@@ -224,7 +283,6 @@ impl QueryPool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::batch::AppliedState;
     use crate::wasm::testing::*;
     use std::time::Duration;
 

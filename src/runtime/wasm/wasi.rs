@@ -201,7 +201,14 @@ impl Wasi {
     }
 }
 
+fn note_volatile(data: &Data) {
+    if let Some(call_state) = &data.call_state {
+        call_state.note_volatile();
+    }
+}
+
 fn fill_random(data: &mut Data, bytes: &mut [u8]) -> Result<()> {
+    note_volatile(data);
     let filled = data.wasi.fill(data.call_state.as_ref(), bytes);
     data.trap(filled.map_err(CallError::Fault))
 }
@@ -356,6 +363,7 @@ fn link_stream(instance: &mut LinkerInstance<Data>, name: &str, stream: Stream) 
 fn link_monotonic_clock(instance: &mut LinkerInstance<Data>) -> Result<()> {
     instance.func_wrap("now", |mut caller: Caller, (): ()| {
         charge_call(&mut caller, 8)?;
+        note_volatile(caller.data());
         // The time is 0 during instantiation, and Go's runtime takes that for a broken clock.
         Ok((caller.data().wasi.time_ms.wrapping_mul(1_000_000).max(1),))
     })?;
@@ -365,6 +373,7 @@ fn link_monotonic_clock(instance: &mut LinkerInstance<Data>) -> Result<()> {
 fn link_wall_clock(instance: &mut LinkerInstance<Data>) -> Result<()> {
     instance.func_wrap("now", |mut caller: Caller, (): ()| {
         charge_call(&mut caller, 12)?;
+        note_volatile(caller.data());
         let time_ms = caller.data().wasi.time_ms;
         // Less than 1000 times a million, so it fits.
         let nanoseconds = (time_ms % 1_000) as u32 * 1_000_000;

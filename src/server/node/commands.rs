@@ -205,6 +205,12 @@ impl Commands {
         let now_ns = self.context.clock.elapsed_ns();
         let (asked, now_ms) = ((&*user, &*request), now_ns / 1_000_000);
         self.query_samples.offer(parts.replica.group, asked, now_ms);
+        if let QueryExecutor::Stored(queries) = &parts.queries
+            && let Some(reused) = queries.reused(&parts.replica, &self.context, asked)
+        {
+            self.context.fairness.note_light(&parts.replica, now_ms);
+            return Ok(reused);
+        }
         if let Some(account) = requester.account(&self.context.work) {
             return Box::pin(self.query_in_turn((requester, account), found, &user, request)).await;
         }

@@ -3,6 +3,7 @@
 pub mod functions;
 mod live;
 mod machines;
+mod query_cache;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,6 +20,7 @@ use self::functions::FunctionMetrics;
 use self::live::LiveMetrics;
 use self::machines::MachineMetrics;
 pub use self::machines::{MachineFigures, MachineUsage};
+use self::query_cache::QueryCacheMetrics;
 use crate::messages::NodeReport;
 use crate::net::NetCounters;
 use crate::node::background::DeadTasks;
@@ -54,6 +56,8 @@ pub struct Metrics {
     /// The figures behind the health checks.
     pub health: HealthMetrics,
     pub live: LiveMetrics,
+    /// The reuse of answers.
+    pub query_cache: QueryCacheMetrics,
     of_machines: MachineMetrics,
     pub functions: Arc<FunctionMetrics>,
     /// Batches that ran before their commit.
@@ -350,6 +354,7 @@ impl Default for Metrics {
             client_errors: Family::default(),
             health: HealthMetrics::default(),
             live: LiveMetrics::default(),
+            query_cache: QueryCacheMetrics::default(),
             of_machines: MachineMetrics::default(),
             functions: Arc::default(),
             batches_speculated: Counter::default(),
@@ -402,6 +407,7 @@ impl Metrics {
         registry.register("client_errors", "Requests of clients that failed", self.client_errors.clone());
         self.health.register(&mut registry);
         self.live.register(&mut registry);
+        self.query_cache.register(&mut registry);
         self.of_machines.register(&mut registry);
         registry.register_collector(Box::new(self.functions.clone()));
         self.stages.register(&mut registry);

@@ -27,6 +27,7 @@ use super::replica::inline_sync::InlineSync;
 use super::replica::leader_wait::LeaderWaitQueue;
 use super::replica::log_holds::LogHolds;
 use super::replica::open::StartupState;
+use super::replica::query_cache::QueryCache;
 use super::replica::raft_loop::RaftHandle;
 use super::replica::registry::Registry;
 use super::replica::sweep::Activity;
@@ -95,6 +96,7 @@ pub(super) fn open(config: NodeConfig, Joined { directory, net }: Joined) -> Res
         fairness: Fairness::new([bulk, long]),
         leader_wait: Arc::new(LeaderWaitQueue::new(config.leader_wait_bytes_max, metrics.routed.clone())),
         watch_budget: Budget::new(config.watch_queue_bytes_max),
+        query_cache: QueryCache::new(config.watch_queue_bytes_max, metrics.query_cache.bytes.clone()),
         incoming: Mutex::default(),
         speculations: Limit::new(SPECULATIONS_MAX),
         inline_sync: InlineSync::default(),

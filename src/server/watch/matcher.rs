@@ -48,33 +48,44 @@ fn remove_from<T>(all: &mut ByBytes<T>, bytes: &[u8], number: u64) -> Option<T> 
 }
 
 /// The watchers of the same key or span, in the order of their numbers.
-pub struct Watching<T>(Vec<(u64, T)>);
+///
+/// A removal leaves a gap, so that it takes logarithmic time also if all cached queries have read one key.
+pub struct Watching<T> {
+    slots: Vec<(u64, Option<T>)>,
+    gaps: usize,
+}
 
 impl<T> Default for Watching<T> {
     fn default() -> Watching<T> {
-        Watching(Vec::new())
+        Watching { slots: Vec::new(), gaps: 0 }
     }
 }
 
 impl<T> Watching<T> {
     pub fn insert(&mut self, number: u64, watcher: T) {
-        match self.0.binary_search_by_key(&number, |(number, _)| *number) {
-            Ok(at) => self.0[at].1 = watcher,
-            Err(at) => self.0.insert(at, (number, watcher)),
+        match self.slots.binary_search_by_key(&number, |(number, _)| *number) {
+            Ok(at) => self.gaps -= usize::from(self.slots[at].1.replace(watcher).is_none()),
+            Err(at) => self.slots.insert(at, (number, Some(watcher))),
         }
     }
 
     pub fn remove(&mut self, number: u64) -> Option<T> {
-        let at = self.0.binary_search_by_key(&number, |(number, _)| *number).ok()?;
-        Some(self.0.remove(at).1)
+        let at = self.slots.binary_search_by_key(&number, |(number, _)| *number).ok()?;
+        let watcher = self.slots[at].1.take()?;
+        self.gaps += 1;
+        if 2 * self.gaps > self.slots.len() {
+            self.slots.retain(|(_, watcher)| watcher.is_some());
+            self.gaps = 0;
+        }
+        Some(watcher)
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.slots.is_empty()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &T> {
-        self.0.iter().map(|(_, watcher)| watcher)
+        self.slots.iter().filter_map(|(_, watcher)| watcher.as_ref())
     }
 }
 

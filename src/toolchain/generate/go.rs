@@ -86,6 +86,7 @@ pub(super) const PROJECT: &[File] = files! {
     "statehouse/guest/lookup.go" <- "sdk-go/guest/lookup.go",
     "statehouse/guest/memory.go" <- "sdk-go/guest/memory.go",
     "statehouse/guest/migration.go" <- "sdk-go/guest/migration.go",
+    "statehouse/guest/observed.go" <- "sdk-go/guest/observed.go",
     "statehouse/guest/operator.go" <- "sdk-go/guest/operator.go",
     "statehouse/guest/outbox.go" <- "sdk-go/guest/outbox.go",
     "statehouse/guest/profile.go" <- "sdk-go/guest/profile.go",

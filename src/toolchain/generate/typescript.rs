@@ -45,6 +45,7 @@ macro_rules! project {
             library!("messages.js"),
             library!("migration.js"),
             library!("native.js"),
+            library!("observed.js"),
             library!("operator.js"),
             library!("options.js"),
             library!("outbox.js"),

@@ -43,6 +43,16 @@ const PATCHES: &[Patch] = &[
         replacement: "return machineTime() / 1e9, int32(machineTime() % 1e9)",
     },
     Patch {
+        files: &["runtime/time.go"],
+        text: "func time_runtimeNow() (sec int64, nsec int32, mono int64) {",
+        replacement: "$0 machineNeedsTime()",
+    },
+    Patch {
+        files: &["runtime/time.go"],
+        text: "func time_runtimeNano() int64 {",
+        replacement: "$0 machineNeedsTime()",
+    },
+    Patch {
         files: &["runtime/lock_wasip1.go"],
         text: "return nil, false",
         replacement: "return machineIdle(), false",
@@ -204,7 +214,13 @@ fn with_hooks(text: &str) -> String {
             );
         } else if let Some(brace) = line.find('{').filter(|_| is_export && !line.starts_with("//")) {
             is_export = false;
-            line.insert_str(brace + 1, " machineRuntime.MachineBegin(); defer machineRuntime.MachineEnd();");
+            // In the generated bindings, the third parameter is the revision.
+            let is_query = line.contains("_query(arg0 int64, arg1 int64, arg2 int64,");
+            let begin = if is_query { "MachineBeginQuery(arg2)" } else { "MachineBegin()" };
+            line.insert_str(
+                brace + 1,
+                &format!(" machineRuntime.{begin}; defer machineRuntime.MachineEnd();"),
+            );
         }
         hooked.extend([&line, "\n"]);
     }

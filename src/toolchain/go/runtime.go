@@ -29,6 +29,8 @@ var machine struct {
 	// time is the log's clock in nanoseconds. It is read once for each call, because the garbage collector also
 	// asks for the time while the host allocates memory, when a component must not call the host.
 	time timestamp
+	// lacksTime is set while time is that of an earlier call.
+	lacksTime bool
 	// choices is the state of machineChoice.
 	choices uint64
 	// random is the generator of math/rand, valid if seeded is set.
@@ -38,12 +40,30 @@ var machine struct {
 
 // MachineBegin runs at the start of each exported function.
 func MachineBegin() {
+	MachineBeginQuery(1)
+}
+
+// MachineBeginQuery is the same for a query. With the revision 0, the host reuses the answer unless the query reads
+// the clock, so that waits until the program needs the time.
+func MachineBeginQuery(revision int64) {
+	machine.lacksTime = true
+	if revision != 0 {
+		machineNeedsTime()
+	}
+	machine.caller.set(getg())
+	machine.seeded = false
+}
+
+// machineNeedsTime reads the clock, unless the call has done so.
+func machineNeedsTime() {
+	if !machine.lacksTime {
+		return
+	}
 	if clock_time_get(clockRealtime, 0, &machine.time) != 0 {
 		throw("clock_time_get failed")
 	}
-	machine.caller.set(getg())
+	machine.lacksTime = false
 	machine.choices = machine.time
-	machine.seeded = false
 }
 
 // MachineEnd runs at the end of each exported function. It ends the program if a goroutine or a timer could
@@ -198,6 +218,7 @@ func machineRand() uint64 {
 //
 //go:linkname machineChoice
 func machineChoice() uint64 {
+	machineNeedsTime()
 	machine.choices += 0x9e3779b97f4a7c15
 	mixed := machine.choices
 	mixed = (mixed ^ mixed>>30) * 0xbf58476d1ce4e5b9

@@ -53,11 +53,13 @@ pub(super) struct Described {
 }
 
 impl Interface {
-    /// The answer to `$describe` or `$tables`.
+    /// The answer to `$describe`, `$observe` or `$tables`.
     #[inline]
     pub fn describe(&self, query: &[u8]) -> Option<Vec<u8>> {
         if query == br#"{"$describe":{}}"# {
             return Some(self.to_wit().into_bytes());
+        } else if query == br#"{"$observe":{}}"# {
+            return Some(b"\"observable\"".to_vec());
         }
         (query == br#"{"$tables":{}}"#).then(|| self.description())
     }

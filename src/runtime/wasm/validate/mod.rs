@@ -131,6 +131,8 @@ pub struct ComponentTraits {
     pub uses_randomness: bool,
     /// Whether it declares that its queries compare their caches with the store.
     pub checks_caches: bool,
+    /// Whether it has an interface.
+    pub is_typed: bool,
 }
 
 impl ComponentTraits {
@@ -146,6 +148,7 @@ impl ComponentTraits {
             uses_randomness: world::by_names(component)
                 .is_ok_and(|named| named.imports.iter().any(is_random)),
             checks_caches: payloads.map_while(Result::ok).any(is_declaration),
+            is_typed: matches!(section::read(component), Ok(Some(_))),
         }
     }
 }

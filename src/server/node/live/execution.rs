@@ -82,7 +82,7 @@ impl LiveServer {
                 }
                 QueryExecutor::Resident(resident) => {
                     let (outcome, is_personal) = resident.query_live(&open.replica, &context, &query);
-                    Ok(RecordedOutcome { outcome, is_personal, reads: ReadSet::default() })
+                    Ok(RecordedOutcome::unobserved(outcome, is_personal, ReadSet::default()))
                 }
             })
         };

@@ -1,6 +1,6 @@
 //! Finds the live answers that change without a write.
 //!
-//! The time is an argument of every query, so the host cannot see whether a guest uses it. Instead, a run
+//! A run may depend on the time if it has asked for it, or if its guest cannot be observed. Such a run
 //! that has lasted a second is repeated with a clock that is a minute ahead. If its answer and its reads are
 //! the same, it is good for that minute. Otherwise it expires, and its successor is checked a second later.
 
@@ -92,11 +92,13 @@ async fn stays_equal(
         state: machine.serving()?.replica.read_state(),
         user: run.user.clone(),
         request: run.request.clone(),
+        verdict: run.given_verdict,
         check_ahead_ms: Some(ahead_ms),
     };
     let later = server.execute(machine, query, None).await?;
     server.context.metrics.live.time_checks.inc();
     Ok(later.is_personal == run.is_personal
+        && later.verdict == run.verdict
         && later.reads == *run.reads.reads()
         && limited(LiveAnswer::new(0, later.outcome)).hash == run.answer.hash)
 }

@@ -81,6 +81,11 @@ impl Pools {
         self.present.load_full().filter(|present| present.0 == module)
     }
 
+    /// Whether the queries of the component that was last used can be observed.
+    pub fn is_observable(&self) -> bool {
+        self.present.load().as_deref().is_some_and(|(_, pool)| pool.is_observable())
+    }
+
     /// Drops the instances that are too old at the machine's time, and the pool of any module but the
     /// `running` one.
     pub fn expire(&self, running: Option<Digest>, time_ms: impl FnOnce() -> u64) {
@@ -98,7 +103,10 @@ impl Pools {
         }
         let MachineComponents { module_cache, world, seed, settings } = &self.components;
         let pool = module_cache.load(module, *world)?.queries_within(*seed, settings.memory_bytes_max);
-        let made = Arc::new((module, pool.with_checked_caches(module_cache.traits(module)?.checks_caches)));
+        let traits = module_cache.traits(module)?;
+        // A guest that checks its caches needs warm instances, whose runs cannot be recorded.
+        let pool = if traits.is_typed && !traits.checks_caches { pool.probed()? } else { pool };
+        let made = Arc::new((module, pool.with_checked_caches(traits.checks_caches)));
         self.present.store(Some(made.clone()));
         Ok(made)
     }

@@ -24,6 +24,7 @@ use crate::node::replica::damage::Damage;
 use crate::node::replica::inline_sync::InlineSync;
 use crate::node::replica::leader_wait::LeaderWaitQueue;
 use crate::node::replica::log_holds::LogHolds;
+use crate::node::replica::query_cache::QueryCache;
 use crate::node::replica::raft_loop::{RaftHandle, RaftRequest};
 use crate::node::replica::sweep::Activity;
 use crate::node::replica::workers::fairness::Fairness;
@@ -75,6 +76,8 @@ pub struct NodeContext {
     pub leader_wait: Arc<LeaderWaitQueue>,
     /// The memory budget for the queues of all watches.
     pub watch_budget: Arc<Budget>,
+    /// The answers of repeated queries.
+    pub(in crate::node) query_cache: QueryCache,
     /// Groups that are receiving a snapshot, or have a received one that is not installed yet.
     pub incoming: Mutex<HashSet<GroupId>>,
     /// Bounds the memory for the remembered effects of recent batches.
@@ -110,7 +113,7 @@ pub struct NodeContext {
     pub(in crate::node) interrupted: AtomicBool,
 }
 
-thread_safe!(NodeContext: name, log, log_reader, log_holds, state, snapshots, raft_loop, net,
+thread_safe!(NodeContext: name, log, log_reader, log_holds, state, snapshots, raft_loop, net, query_cache,
     background_tasks, roles, unchecked, activity, fairness, leader_wait, watch_budget, incoming, work,
     effect_budget, speculations, inline_sync, disks, clock, metrics, unflushed_bytes, ready, failure,
     interrupted, log_buffers, function_names, crash_reasons, cluster_clock, vitals, damage, streamed);

@@ -19,6 +19,7 @@
 //! - `query_crashes`: the queries that crashed here; `table_versions`: finds rows that a module cannot read
 //! - `recovery`: finishes snapshot installs after a crash; `calls`: the output and the figures of calls
 //! - `read_set`, `read_tracker`: the reads of live queries; `long_functions`: queries that need more fuel
+//! - `query_cache`: the answers of repeated queries
 //! - `log_holds`: keeps entries until every archiver has them; `query_log`: logs what queries print
 
 pub(in crate::node) mod applier;
@@ -37,6 +38,7 @@ mod long_functions;
 pub(in crate::node) mod machine;
 pub(in crate::node) mod open;
 mod outbox_signal;
+pub(in crate::node) mod query_cache;
 pub(in crate::node) mod query_crashes;
 mod query_log;
 pub(in crate::node) mod raft_loop;

@@ -1,4 +1,4 @@
-//! Finds the live queries whose reads a batch has changed.
+//! Finds the live and cached queries whose reads a batch has changed.
 //!
 //! Promises: a read set holds at a published index only if no write since its run has touched it. That
 //! includes the writes during the run. A batch that touches no read set costs a lookup for each row, and
@@ -33,13 +33,18 @@ pub enum Written<'a> {
     Everything,
 }
 
-/// The place of a replica's tracker, which exists only while the replica has live queries.
+/// The place of a replica's tracker, which exists only while the replica has live or cached queries.
 #[derive(Default)]
 pub struct TrackerSlot(Mutex<Weak<ReadTracker>>);
 
 impl TrackerSlot {
-    /// Starts a tracker in place of one that has no subscribers any more.
-    pub fn start(&self, seed: u64) -> Arc<ReadTracker> {
+    /// Returns the tracker, which is started if there is none.
+    pub fn get_or_start(&self, seed: impl FnOnce() -> u64) -> Arc<ReadTracker> {
+        let mut slot = self.0.lock();
+        if let Some(tracker) = slot.upgrade() {
+            return tracker;
+        }
+        let seed = seed();
         let state = TrackerState {
             matchers: Table::ALL.map(|_| Matcher::new(seed)),
             tracked: HashMap::new(),
@@ -52,7 +57,7 @@ impl TrackerSlot {
             missed_bytes: 0,
         };
         let tracker = Arc::new(ReadTracker { state: Mutex::new(state), has_outdated: Notify::new() });
-        *self.0.lock() = Arc::downgrade(&tracker);
+        *slot = Arc::downgrade(&tracker);
         tracker
     }
 
@@ -75,7 +80,7 @@ impl TrackerSlot {
     }
 }
 
-/// The read sets of one replica's live queries.
+/// The read sets of one replica's live and cached queries.
 pub struct ReadTracker {
     state: Mutex<TrackerState>,
     has_outdated: Notify,
@@ -103,6 +108,7 @@ struct Validity {
     /// The first index at which the reads may differ.
     until: AtomicU64,
     ended: Notify,
+    has_subscribers: bool,
 }
 
 impl Validity {
@@ -118,7 +124,7 @@ impl TrackerState {
         for (table, key, _) in rows.iter() {
             let matcher = &mut self.matchers[table as usize];
             matcher.visit(key, &mut |(validity, span)| match validity.end_at(index) {
-                true => self.outdated.push(validity.clone()),
+                true => self.outdated.extend(validity.has_subscribers.then(|| validity.clone())),
                 false => spent.push((validity.reads.spans()[*span].keys(), validity.id)),
             });
             // Otherwise every write would visit the read sets of slow subscribers.
@@ -135,7 +141,9 @@ impl TrackerState {
     }
 
     fn outdate_all(&mut self, index: Index) {
-        self.outdated.extend(self.tracked.values().filter(|validity| validity.end_at(index)).cloned());
+        let ended =
+            self.tracked.values().filter(|validity| validity.end_at(index) && validity.has_subscribers);
+        self.outdated.extend(ended.cloned());
         (self.changes, self.changed_at) = (self.changes + 1, index);
         self.trim_missed(0);
     }
@@ -181,10 +189,20 @@ impl PinnedState {
 
     /// Tracks the reads of a query that has run on this state.
     pub fn track(&self, reads: ReadSet) -> TrackedReads {
+        self.track_for(reads, true)
+    }
+
+    /// The same for a caller that never waits until they are outdated.
+    pub fn track_silently(&self, reads: ReadSet) -> TrackedReads {
+        self.track_for(reads, false)
+    }
+
+    fn track_for(&self, reads: ReadSet, has_subscribers: bool) -> TrackedReads {
         let mut state = self.tracker.state.lock();
         state.next_id += 1;
         let id = state.next_id;
-        let validity = Arc::new(Validity { id, reads, until: u64::MAX.into(), ended: Notify::new() });
+        let validity =
+            Arc::new(Validity { id, reads, until: u64::MAX.into(), ended: Notify::new(), has_subscribers });
         for (position, span) in validity.reads.spans().iter().enumerate() {
             state.matchers[span.table as usize].insert(&span.keys(), id, (validity.clone(), position));
         }

@@ -1,5 +1,7 @@
 //! Queries of stored machines: in parallel, on the published view.
 
+mod reuse;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -7,12 +9,14 @@ use bytes::Bytes;
 use super::calls::{CallKind, QueryRun};
 use super::long_functions::LongFunctions;
 use super::machine::{answered, exhausted};
+use super::query_cache::CacheScope;
 use super::read_set::{ReadSet, RecordingView};
 use super::{ReadState, Replica};
 use crate::error::Error;
 use crate::id::Digest;
 use crate::machine::call::CallState;
 use crate::machine::guest::{Ending, QueryView};
+use crate::machine::observation::Observation;
 use crate::machine::versions;
 use crate::machine::view::View;
 use crate::messages::QueryResponse;
@@ -32,28 +36,42 @@ pub struct StoredQueries {
     /// For `builtin:kv`.
     key_counts: KeyCounts,
     long: LongFunctions,
-    /// The same for live queries, whose fresh instances need more fuel.
-    long_when_fresh: LongFunctions,
+    /// The same for recorded runs, whose fresh instances need more fuel: without a verdict, and with one.
+    long_when_fresh: [LongFunctions; 2],
+    scope: CacheScope,
 }
 
-/// A live query, with the state that it reads.
+/// A live or repeated query, with the state that it reads.
 pub struct RecordedQuery {
     pub state: Arc<ReadState>,
     pub user: Arc<str>,
     pub request: Bytes,
-    /// For a check, which is neither logged nor counted: how far its clock is ahead.
+    /// The verdict of its access check for this user and state, if an earlier run has ended with one.
+    pub verdict: Option<bool>,
+    /// For a time check, which is neither logged nor counted: how far its clock is ahead.
     pub check_ahead_ms: Option<u64>,
 }
 
-/// The outcome of a live query, and what it depends on.
+/// The outcome of a recorded query, and what it depends on.
 pub struct RecordedOutcome {
     pub outcome: LiveOutcome,
     /// Whether it has asked for its user.
     pub is_personal: bool,
     pub reads: ReadSet,
+    /// Set if the run has ended with the verdict of an access check. Its answer is empty then.
+    pub verdict: Option<bool>,
+    /// Whether the node has observed that only its reads and its user can change the outcome.
+    pub is_reusable: bool,
 }
 
-/// The budget of a live query. Only the full one may block.
+impl RecordedOutcome {
+    /// The outcome of a run that has received its position.
+    pub fn unobserved(outcome: LiveOutcome, is_personal: bool, reads: ReadSet) -> RecordedOutcome {
+        RecordedOutcome { outcome, is_personal, reads, verdict: None, is_reusable: false }
+    }
+}
+
+/// The budget of a recorded query. Only the full one may block.
 #[derive(Clone, Copy)]
 pub enum LiveBudget {
     Short(Budget),
@@ -63,8 +81,8 @@ pub enum LiveBudget {
 impl StoredQueries {
     /// Queries of a machine with these components.
     pub fn new(components: MachineComponents) -> StoredQueries {
-        let (key_counts, long, long_when_fresh) = Default::default();
-        StoredQueries { pools: Pools::new(components), key_counts, long, long_when_fresh }
+        let (key_counts, long, long_when_fresh, scope) = Default::default();
+        StoredQueries { pools: Pools::new(components), key_counts, long, long_when_fresh, scope }
     }
 
     /// Runs a query of a user within `budget`. The name is empty if there is none. Returns `None` if the
@@ -82,6 +100,10 @@ impl StoredQueries {
         if is_builtin_kv(module) {
             return finished(read_state, self.query_natively(read_state, seen, request, budget));
         }
+        let (key, admission) = (self.key_of((user, request)), &context.query_cache.admission);
+        if key.as_ref().is_some_and(|key| admission.is_due(key)) {
+            return self.query_and_keep(replica, context, (user, request), LiveBudget::Short(budget));
+        }
         let Some(pool) = self.pools.present(module).filter(|_| !self.long.contains(request)) else {
             return Ok(None);
         };
@@ -89,6 +111,9 @@ impl StoredQueries {
         let (mut call_state, ending) =
             pool.1.query(call_state(read_state, seen, user), seen, request, budget);
         if !is_exhausted(&ending) {
+            if let Some(key) = &key {
+                admission.note_miss(key, call_state.was_user_asked());
+            }
             run.end(&read_state.applied, (user, request), call_state.take_log_lines(), &ending);
         }
         finished(read_state, ending)
@@ -110,6 +135,15 @@ impl StoredQueries {
             let ending = self.query_natively(&read_state, seen, request, budget);
             return finished(&read_state, ending)?.ok_or_else(exhausted);
         };
+        // An equal query may have run while this one has waited.
+        if let Some(reused) = self.reused(replica, context, (user, request)) {
+            return Ok(reused);
+        }
+        let (key, admission) = (self.key_of((user, request)), &context.query_cache.admission);
+        if key.as_ref().is_some_and(|key| admission.is_due(key)) {
+            let full = LiveBudget::Full(budget);
+            return self.query_and_keep(replica, context, (user, request), full)?.ok_or_else(exhausted);
+        }
         let run = QueryRun::begin(CallKind::Query, replica, context);
         let begin = || call_state(&read_state, seen, user);
         // Only a fresh instance can show that the budget is too small.
@@ -117,19 +151,33 @@ impl StoredQueries {
         let warm = warm.filter(|(_, ending)| !is_exhausted(ending));
         let (mut call_state, ending) =
             warm.unwrap_or_else(|| pool.1.query_fresh(begin(), seen, request, budget));
+        if let Some(key) = &key {
+            admission.note_miss(key, call_state.was_user_asked());
+        }
         self.long.set(request, !is_exhausted(&ending) && last_query_fuel() >= SHORT_QUERY_FUEL);
         run.end(&read_state.applied, (user, request), call_state.take_log_lines(), &ending);
         answered(&read_state.applied, ending)
     }
 
     /// Runs a live query, and records its reads. Returns `None` if a short attempt does not suffice.
-    ///
-    /// A cache would hide reads and the user, so the query gets a fresh instance, or no remembered counts.
     pub fn query_recorded(
         &self,
         replica: &Replica,
         context: &NodeContext,
-        RecordedQuery { state, user, request, check_ahead_ms }: &RecordedQuery,
+        query: &RecordedQuery,
+        attempt: LiveBudget,
+    ) -> Result<Option<RecordedOutcome>, Error> {
+        self.record(CallKind::Live, replica, context, query, attempt)
+    }
+
+    /// A guest's cache would hide reads and the user, so the query gets a fresh instance, or no remembered
+    /// counts.
+    fn record(
+        &self,
+        kind: CallKind,
+        replica: &Replica,
+        context: &NodeContext,
+        RecordedQuery { state, user, request, verdict, check_ahead_ms }: &RecordedQuery,
         attempt: LiveBudget,
     ) -> Result<Option<RecordedOutcome>, Error> {
         let (LiveBudget::Short(budget) | LiveBudget::Full(budget)) = attempt;
@@ -139,34 +187,47 @@ impl StoredQueries {
         let mut seen = seen(state, replica, context);
         seen.time += check_ahead_ms.unwrap_or(0);
         let is_final = |ending: &Ending| !is_short || !is_exhausted(ending);
-        let (ending, is_personal) = if is_builtin_kv(module) {
-            (
-                native_kv::query(&view, seen, &state.applied, request, budget.time(), &KeyCounts::default()),
-                false,
-            )
-        } else {
-            if is_short && (self.pools.present(module).is_none() || self.long_when_fresh.contains(request)) {
-                return Ok(None);
-            }
-            let (pool, run) = (self.pools.ready(module)?, QueryRun::begin(CallKind::Live, replica, context));
-            // Those who share the run must not learn the random bytes of its user's other queries.
-            let label = blake3::hash(request).to_string();
-            let call_state = CallState::for_query(view, seen, &state.applied).with_user(user);
-            let (mut call_state, ending) =
-                pool.1.query_fresh(call_state.with_random_label(label), seen, request, budget);
-            self.long_when_fresh.set(request, last_query_fuel() >= SHORT_QUERY_FUEL);
-            let is_personal = call_state.was_user_asked();
-            if is_final(&ending) && check_ahead_ms.is_none() {
-                let user = if is_personal { &**user } else { "" };
-                run.end(&state.applied, (user, &request[..]), call_state.take_log_lines(), &ending);
-            }
-            (ending, is_personal)
+        let recorded = |ending: Ending, is_personal: bool| {
+            let outcome = answered(&state.applied, ending).map(|response| response.outcome);
+            RecordedOutcome::unobserved(outcome, is_personal, recorder.finish())
         };
+        if is_builtin_kv(module) {
+            let counts = KeyCounts::default();
+            let ending = native_kv::query(&view, seen, &state.applied, request, budget.time(), &counts);
+            return Ok(is_final(&ending).then(|| recorded(ending, false)));
+        }
+        let long = &self.long_when_fresh[usize::from(verdict.is_some())];
+        if is_short && (self.pools.present(module).is_none() || long.contains(request)) {
+            return Ok(None);
+        }
+        let (pool, run) = (self.pools.ready(module)?, QueryRun::begin(kind, replica, context));
+        let is_live = kind == CallKind::Live;
+        // Those who share the run must not learn the random bytes of its user's other queries.
+        let label = if is_live { blake3::hash(request).to_string() } else { String::new() };
+        let begun = CallState::for_query(view, seen, &state.applied).with_user(user).with_random_label(label);
+        let (mut call_state, ending) = match pool.1.is_observable() {
+            true => {
+                pool.1.query_once(begun.with_observation(Observation::new(*verdict)), seen, request, budget)
+            }
+            false => pool.1.query_fresh(begun, seen, request, budget),
+        };
+        long.set(request, last_query_fuel() >= SHORT_QUERY_FUEL);
+        let verdict = call_state.observation().and_then(Observation::verdict);
+        let ending = if verdict.is_some() { Ending::Answer(Bytes::new()) } else { ending };
         if !is_final(&ending) {
             return Ok(None);
         }
-        let outcome = answered(&state.applied, ending).map(|response| response.outcome);
-        Ok(Some(RecordedOutcome { outcome, is_personal, reads: recorder.finish() }))
+        let (is_personal, lines) = (call_state.was_user_asked(), call_state.take_log_lines());
+        // An author who prints expects a line for each call.
+        let is_reusable = matches!(ending, Ending::Answer(_) | Ending::Refused(_))
+            && call_state.observation().is_some_and(|observation| !observation.is_volatile())
+            && lines.is_empty();
+        // A plain query counts once, with the run that answers it.
+        if check_ahead_ms.is_none() && (is_live || verdict.is_none() || !lines.is_empty()) {
+            let user = if is_personal || !is_live { &**user } else { "" };
+            run.end(&state.applied, (user, &request[..]), lines, &ending);
+        }
+        Ok(Some(RecordedOutcome { verdict, is_reusable, ..recorded(ending, is_personal) }))
     }
 
     fn query_natively(

@@ -98,6 +98,7 @@ impl Checkpointer {
             self.deadlines.round(&visit, &self.context)?;
             self.recent.round(&visit, &self.context)?;
             self.tidy_idle(&visit);
+            self.context.query_cache.sweep(self.context.clock.elapsed_ns() / 1_000_000);
             let open = visit.in_turn().iter().filter_map(|machine| machine.open.as_ref().ok());
             open.for_each(|open| open.free_idle_instances(&self.context));
             if self.turns_left > 0 {

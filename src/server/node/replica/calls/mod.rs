@@ -188,6 +188,21 @@ impl<'a> QueryRun<'a> {
         QueryRun { kind: CallKind::Query, replica, context, begun_ns }
     }
 
+    /// Counts a query that got the answer or the refusal of an earlier run.
+    pub fn count_reused(
+        replica: &Replica,
+        context: &NodeContext,
+        applied: &AppliedState,
+        request: &[u8],
+        is_answered: bool,
+    ) {
+        let result = if is_answered { CallResult::Answered } else { CallResult::Refused };
+        let cost = Cost { time_ns: 0, fuel: 0 };
+        let call = EndedCall { module: applied.module, kind: CallKind::Query, bytes: request, result, cost };
+        replica.calls.figures.count(&call, true, || context.cluster_clock.wall_ms(), context);
+        context.metrics.query_cache.hits.inc();
+    }
+
     /// Counts the query, which has read the state `applied`, and logs its lines and its crash.
     pub fn end(
         self,

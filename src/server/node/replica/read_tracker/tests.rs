@@ -53,7 +53,7 @@ fn state(index: usize, rows: &MemoryView) -> Arc<ReadState> {
 fn play(seed: u64, bug: Option<Bug>) -> Result<usize, String> {
     let mut random = blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof();
     let (slot, mut rows) = (TrackerSlot::default(), MemoryView::default());
-    let (tracker, mut states) = (slot.start(seed), vec![state(0, &rows)]);
+    let (tracker, mut states) = (slot.get_or_start(|| seed), vec![state(0, &rows)]);
     let (mut running, mut answers) = (Vec::new(), Vec::new());
     for _ in 0..300 {
         let mut drawn = [0; 4];
@@ -118,7 +118,7 @@ fn planted_faults_in_the_read_set_are_caught() {
 #[test]
 fn a_run_that_has_missed_too_many_writes_is_outdated() {
     let slot = TrackerSlot::default();
-    let pinned = slot.start(0).pin(|| state(1, &MemoryView::default()));
+    let pinned = slot.get_or_start(|| 0).pin(|| state(1, &MemoryView::default()));
     let value = vec![0; MISSED_BYTES_MAX];
     let rows = Arc::new(PackedRows::new([(Table::Store, &b"k"[..], Some(&value[..]))].into_iter()));
     slot.change(Index(2), Written::Rows(&rows), || ());

@@ -1,0 +1,89 @@
+//! Answers plain queries from the node's cache, and records the runs that fill it.
+
+use super::{LiveBudget, RecordedQuery, StoredQueries};
+use crate::error::Error;
+use crate::machine::batch::AppliedState;
+use crate::messages::QueryResponse;
+use crate::node::replica::Replica;
+use crate::node::replica::calls::{CallKind, QueryRun};
+use crate::node::replica::context::NodeContext;
+use crate::node::replica::query_cache::{CachedOutcome, QueryKey};
+use crate::time;
+
+impl StoredQueries {
+    /// Answers a query of the published state without running it, if the cache can.
+    pub fn reused(
+        &self,
+        replica: &Replica,
+        context: &NodeContext,
+        asked: (&str, &[u8]),
+    ) -> Option<QueryResponse> {
+        if !self.pools.is_observable() {
+            return None;
+        }
+        let state = replica.read_state();
+        let AppliedState { index, revision, .. } = state.applied;
+        let mut verdict = None;
+        loop {
+            match context.query_cache.get(&QueryKey::new(&self.scope, asked, verdict), index)? {
+                CachedOutcome::Verdict(found) => verdict = Some(found),
+                CachedOutcome::Answer(outcome) => {
+                    QueryRun::count_reused(replica, context, &state.applied, asked.1, outcome.is_ok());
+                    return Some(QueryResponse { index, revision, outcome });
+                }
+            }
+        }
+    }
+
+    /// The key of a query, if the machine's component lets the node reuse its runs.
+    pub(super) fn key_of(&self, asked: (&str, &[u8])) -> Option<QueryKey> {
+        self.pools.is_observable().then(|| QueryKey::new(&self.scope, asked, None))
+    }
+
+    /// Runs the parts of a query that the cache lacks, all on one state, and keeps them. Returns `None` if a
+    /// short attempt does not suffice.
+    pub(super) fn query_and_keep(
+        &self,
+        replica: &Replica,
+        context: &NodeContext,
+        asked @ (user, request): (&str, &[u8]),
+        attempt: LiveBudget,
+    ) -> Result<Option<QueryResponse>, Error> {
+        let pinned = replica.tracker.get_or_start(time::seed).pin(|| replica.read_state());
+        let AppliedState { index, revision, .. } = pinned.state.applied;
+        let mut query = RecordedQuery {
+            state: pinned.state.clone(),
+            user: user.into(),
+            request: request.to_vec().into(),
+            verdict: None,
+            check_ahead_ms: None,
+        };
+        loop {
+            let (cache, key) = (&context.query_cache, QueryKey::new(&self.scope, asked, query.verdict));
+            let outcome = if let Some(outcome) = cache.get(&key, index) {
+                if let CachedOutcome::Answer(outcome) = &outcome {
+                    QueryRun::count_reused(replica, context, &query.state.applied, request, outcome.is_ok());
+                }
+                outcome
+            } else {
+                let Some(run) = self.record(CallKind::Query, replica, context, &query, attempt)? else {
+                    return Ok(None);
+                };
+                context.metrics.query_cache.recordings.inc();
+                cache.admission.note_miss(&key, run.is_personal);
+                let outcome = run.verdict.map_or(CachedOutcome::Answer(run.outcome?), CachedOutcome::Verdict);
+                if run.is_reusable {
+                    cache.insert(&key, run.is_personal, outcome.clone(), pinned.track_silently(run.reads));
+                }
+                outcome
+            };
+            match outcome {
+                // A run that receives a verdict reports none, so the loop ends.
+                CachedOutcome::Verdict(verdict) => query.verdict = Some(verdict),
+                CachedOutcome::Answer(outcome) => {
+                    return Ok(Some(QueryResponse { index, revision, outcome }));
+                }
+            }
+        }
+    }
+}
