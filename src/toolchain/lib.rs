@@ -40,3 +40,5 @@ mod tools;
 
 use statehouse_internal_core::{error, id, machine, time};
 use statehouse_internal_runtime::{interface, tables, trial, wasm};
+
+pub use self::javascript::type_checker;

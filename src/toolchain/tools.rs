@@ -12,10 +12,7 @@ use anyhow::{Context, anyhow, bail};
 use crate::library;
 use crate::machine::guest::World;
 use crate::project::{Language, Project};
-use crate::project_build;
 use crate::project_build::Built;
-use crate::terminal::output;
-use crate::wasm::prepare::link;
 
 /// The folder for intermediate files.
 pub(super) const SCRATCH: &str = "build";
@@ -32,7 +29,7 @@ pub fn run(
         Language::Rust => tools.rust(),
         Language::Go => tools.go(),
         Language::Js | Language::Ts => tools.javascript(project.language.name()),
-        Language::Python => tools.link(tools.python()?),
+        Language::Python => tools.python().map(Built::Component),
         Language::C => tools.c(),
         Language::Zig => tools.zig(),
         Language::Other => tools.other(),
@@ -61,8 +58,7 @@ impl Tools<'_> {
     }
 
     pub(super) fn find(&self, tool: &str) -> Option<PathBuf> {
-        let of_project = ["node_modules/.bin", ".venv/bin"].map(|folder| self.directory.join(folder));
-        find(tool, of_project)
+        find_for(self.directory, tool)
     }
 
     /// Runs a tool in the project's folder, and fails if it does.
@@ -76,22 +72,11 @@ impl Tools<'_> {
         }
         Ok(())
     }
+}
 
-    /// Links the shared libraries of an interpreter's component, which makes its instances cheaper.
-    pub(super) fn link(&self, component: PathBuf) -> anyhow::Result<Built> {
-        if !self.quick {
-            let separate = crate::project_build::read(&component)?;
-            match link::has_libraries(&separate).then(|| link::link(&separate)) {
-                None => {}
-                Some(Ok(linked)) => project_build::write(&component, &linked)?,
-                Some(Err(why)) => output::notice(format_args!(
-                    "warning: each batch may take a millisecond longer, because the component's libraries \
-                     cannot be linked into one module: {why:#}"
-                )),
-            }
-        }
-        Ok(Built::Component(component))
-    }
+/// Finds a program among a project's packages, or in `PATH`.
+pub(super) fn find_for(project: &Path, tool: &str) -> Option<PathBuf> {
+    find(tool, ["node_modules/.bin", ".venv/bin"].map(|folder| project.join(folder)))
 }
 
 /// Finds a program in one of the folders `first`, or in `PATH`.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use clap::Args;
 use serde_json::{Value, json};
 use statehouse_internal_runtime::trial::check::users::TestUsers;
+use statehouse_internal_runtime::wasm::prepare::link;
 
 use super::super::settings::{self, Assignment};
 use super::super::{AlreadyPrinted, Global, Usage, output, payload, typed};
@@ -165,13 +166,16 @@ impl Check {
         let configuration = self.configuration(interface.as_ref(), configuration)?;
         let inputs = self.inputs(&inspected, interface.as_ref())?;
         let optimised = self.compile(&compiler, &inspected, Codegen::Optimised)?;
-        let plain = self.compile(&compiler, &inspected, Codegen::Plain)?;
+        // An interpreter takes long to compile, and no save changes its machine code.
+        let skips_plain = self.quick && link::has_libraries(&inspected.component);
+        let plain =
+            (!skips_plain).then(|| self.compile(&compiler, &inspected, Codegen::Plain)).transpose()?;
+        let code = (optimised.as_slice(), plain.as_deref());
         let limits = Some(settings::settings(&self.set));
         let creation = Operation::create_settled(inspected.digest, configuration, limits);
         let (creation, users) = (Operation { user: self.caller.user()?, ..creation }, inputs.users.clone());
         let progress = Progress::start("running the commands");
-        let certificate =
-            certify_compiled(&inspected, (&optimised, &plain), creation, &inputs.actions, users, self.seed)?;
+        let certificate = certify_compiled(&inspected, code, creation, &inputs.actions, users, self.seed)?;
         drop(progress);
         if self.quick {
             show_findings(&certificate)?;

@@ -6,13 +6,14 @@
 
 mod quickjs;
 
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail};
 
 use crate::project_build;
 use crate::project_build::Built;
-use crate::tools::{Tools, is_at_least, missing};
+use crate::tools::{self, SCRATCH, Tools, is_at_least, missing};
 use crate::wasm::OPTIONAL_IMPORTS;
 
 /// A list of the files of `../js`, each with its text.
@@ -41,6 +42,7 @@ const FILES: &[(&str, &str)] = files![
     "package-lock.json",
     "package.json",
     "tool/bundle.js",
+    "tool/checker.js",
     "tool/componentize.js",
     "tool/diagnose.js",
     "tool/failure.js",
@@ -54,6 +56,14 @@ const FILES: &[(&str, &str)] = files![
     "tool/workspace.js",
 ];
 
+/// The command that checks a TypeScript project's types again and again, which a quick build leaves out. The
+/// project must have been built. `scripts/tool/checker.js` describes its input and output.
+pub fn type_checker(directory: &Path) -> Command {
+    let mut command = Command::new(tools::find_for(directory, "node").unwrap_or_else(|| "node".into()));
+    command.arg(Path::new(SCRATCH).join("statehouse/tool/checker.js")).current_dir(directory);
+    command
+}
+
 impl Tools<'_> {
     /// `language` is `js` or `ts`.
     pub(super) fn javascript(&self, language: &str) -> anyhow::Result<Built> {
@@ -64,6 +74,10 @@ impl Tools<'_> {
         let folder = self.scratch("statehouse")?;
         for (path, text) in FILES {
             let file = folder.join(path);
+            // The type checker may be reading it.
+            if std::fs::read(&file).is_ok_and(|present| present == text.as_bytes()) {
+                continue;
+            }
             std::fs::create_dir_all(file.parent().unwrap_or(&folder))
                 .and_then(|()| std::fs::write(&file, text))
                 .with_context(|| format!("cannot write {}", file.display()))?;
@@ -74,6 +88,7 @@ impl Tools<'_> {
         command.args(OPTIONAL_IMPORTS.iter().map(|import| import.name));
         command.args((!self.project.strict).then_some("--lenient"));
         command.args((!self.project.installs()).then_some("--no-install"));
+        command.args(self.quick.then_some("--no-types"));
         command.args(self.allows_at_import.then_some("--allow-at-import"));
         command.current_dir(self.directory).stdin(Stdio::null()).stderr(Stdio::inherit());
         let output = command.output().with_context(|| format!("cannot run {}", node.display()))?;

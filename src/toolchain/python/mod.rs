@@ -24,9 +24,12 @@ use serde_json::json;
 
 use self::environment::Environment;
 use crate::library;
-use crate::python::quick::QuickBuild;
+use crate::project_build;
+use crate::python::quick::{QuickBuild, QuickEnd};
 use crate::terminal::output;
+use crate::terminal::progress::Progress;
 use crate::tools::Tools;
+use crate::wasm::prepare::link;
 
 /// The module that componentize-py imports.
 const ENTRY: &str = "statehouse_entry";
@@ -107,37 +110,54 @@ impl Tools<'_> {
         let used = imports::used(self.directory, &environment.editable, self.project.typed);
         let folders = self.write_python_settings(&scratch, environment, &used)?;
         let component = self.scratch("machine.wasm")?;
-        let (contract, world) = self.python_world(&used)?;
 
         let report = scratch.join("report.json");
         write(&report, "")?;
-        let in_full = |folders: &[PathBuf], output: &Path| {
-            self.componentize_py(tool, &contract, world, folders, output)
-        };
-        let built = if self.quick {
-            let (directory, program, output) = (self.directory, ENTRY, component.as_path());
-            QuickBuild { directory, tool, contract: &contract, world, folders: &folders, program, output }
-                .run(in_full)
-        } else {
-            in_full(&folders, &component)
-        };
+        let built = self.python_component(tool, &used, &folders, &component);
         // The report stays empty if the tool fails before it imports the machine.
         let report: Report = serde_json::from_slice(&std::fs::read(report)?).unwrap_or_default();
         Ok((built.map(|()| component), report))
     }
 
-    /// Returns the folder of the contract and the name of the world, which has only those optional imports
-    /// that the project uses. A quick build has all, so that its base lasts, and hides the others.
-    fn python_world(&self, used: &[&str]) -> anyhow::Result<(PathBuf, &'static str)> {
+    /// Writes the component: from the base of quick builds if that is possible, and else with
+    /// componentize-py.
+    fn python_component(
+        &self,
+        tool: &Path,
+        used: &[&str],
+        folders: &[PathBuf],
+        output: &Path,
+    ) -> anyhow::Result<()> {
+        // A base has all imports, so that it lasts.
+        let (contract, world) = self.python_world(None)?;
+        let (directory, program, unused) = (self.directory, ENTRY, &imports::unused(used));
+        let quick =
+            QuickBuild { directory, tool, contract: &contract, world, folders, unused, program, output };
+        // Only a strict project is known to keep no random numbers of its import, which a base does not seed.
+        if self.quick || (self.project.strict && quick.has_base()?) {
+            match quick.run(|folders, base| self.componentize_py(tool, &contract, world, folders, base))? {
+                QuickEnd::Built => return Ok(()),
+                QuickEnd::Impossible(why) => {
+                    output::notice(format_args!("a full build is needed, which takes half a minute: {why}"));
+                }
+            }
+        }
+        let (contract, world) = self.python_world(Some(used))?;
+        self.componentize_py(tool, &contract, world, folders, output)?;
+        // Separate libraries are the same in each build, so `module dev` finds their code in the cache.
+        if self.quick { Ok(()) } else { link_libraries(output, &[]) }
+    }
+
+    /// Returns the folder of the contract and the name of a world with the optional imports `used`, or with
+    /// all.
+    fn python_world(&self, used: Option<&[&str]>) -> anyhow::Result<(PathBuf, &'static str)> {
         let (own, extended) = (self.directory.join("wit"), self.world.extended_name());
         let contract = std::fs::read_to_string(own.join("machine.wit")).unwrap_or_default();
         // Projects of earlier releases have a contract without the extended world.
-        if (used.is_empty() && !self.quick) || !contract.contains(extended) {
+        if used.is_some_and(<[&str]>::is_empty) || !contract.contains(extended) {
             return Ok((own, self.world.name()));
         }
-        if self.quick {
-            return Ok((own, extended));
-        }
+        let Some(used) = used else { return Ok((own, extended)) };
         let narrowed = self.scratch("contract")?;
         write(&narrowed.join("machine.wit"), imports::narrow(&contract, used))?;
         Ok((narrowed, extended))
@@ -200,6 +220,7 @@ impl Tools<'_> {
             command.arg("-p").arg(folder);
         }
         command.env("VIRTUAL_ENV", empty).current_dir(self.directory).stdin(Stdio::null());
+        let _progress = Progress::start("running componentize-py");
         let done = command.output().with_context(|| format!("cannot run {}", tool.display()))?;
         if !done.status.success() {
             let printed = String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned();
@@ -207,6 +228,23 @@ impl Tools<'_> {
         }
         Ok(())
     }
+}
+
+/// Links the shared libraries of a component, which makes its instances cheaper. `kept` stay exported.
+fn link_libraries(component: &Path, kept: &[&str]) -> anyhow::Result<()> {
+    let progress = Progress::start("linking Python's libraries");
+    let separate = project_build::read(component)?;
+    let linked = link::has_libraries(&separate).then(|| link::link_keeping(&separate, kept));
+    drop(progress);
+    match linked {
+        None => {}
+        Some(Ok(linked)) => project_build::write(component, &linked)?,
+        Some(Err(why)) => output::notice(format_args!(
+            "warning: each batch may take a millisecond longer, because the component's libraries cannot be \
+             linked into one module: {why:#}"
+        )),
+    }
+    Ok(())
 }
 
 /// Returns the name of the machine's module, and the folder `src` if the project imports modules from there.

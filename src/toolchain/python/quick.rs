@@ -1,4 +1,4 @@
-//! Quick builds of Python projects, for `statehouse module dev`.
+//! Quick builds of Python projects, for `statehouse module dev` and for the builds that follow it.
 //!
 //! componentize-py compiles CPython for half a minute in every build, only to run the program's imports and
 //! save the memory. A quick build lets it make a base without a program, once, and then runs the imports
@@ -21,6 +21,7 @@ use crate::terminal::output;
 use crate::terminal::progress::Progress;
 use crate::time::Clock;
 use crate::wasm::Codegen;
+use crate::wasm::prepare::narrow::narrow;
 use crate::wasm::prepare::preinit::{Initialization, PreinitError, preinitialize};
 
 /// The program of the base.
@@ -46,18 +47,33 @@ pub struct QuickBuild<'a> {
     pub world: &'a str,
     /// The folders with modules.
     pub folders: &'a [PathBuf],
+    /// The optional imports of the world that the component must not have.
+    pub unused: &'a [&'a str],
     /// The module that has the exports.
     pub program: &'a str,
     pub output: &'a Path,
 }
 
+/// The result of a quick build.
+pub enum QuickEnd {
+    Built,
+    /// The project needs a full build, for this reason.
+    Impossible(String),
+}
+
 impl QuickBuild<'_> {
+    /// Whether an earlier quick build has left a base that fits.
+    pub fn has_base(&self) -> anyhow::Result<bool> {
+        Ok(self.directory.join(BASES).exists()
+            && self.base_folder(&self.tool_version()?)?.join(BASE_COMPONENT).is_file())
+    }
+
     /// Writes the component. `componentize` runs componentize-py with other folders and another output.
-    pub fn run(&self, componentize: impl Fn(&[PathBuf], &Path) -> anyhow::Result<()>) -> anyhow::Result<()> {
-        let in_full = |why: &str| {
-            output::notice(format_args!("a full build is needed, which takes half a minute: {why}"));
-            componentize(self.folders, self.output)
-        };
+    pub fn run(
+        &self,
+        componentize: impl Fn(&[PathBuf], &Path) -> anyhow::Result<()>,
+    ) -> anyhow::Result<QuickEnd> {
+        let in_full = |why: &str| Ok(QuickEnd::Impossible(why.to_owned()));
         // componentize-py leaves out missing folders before it numbers the others.
         let folders = self.folders.iter().map(|folder| self.directory.join(folder));
         let folders: Vec<PathBuf> = folders.filter(|folder| folder.exists()).collect();
@@ -69,8 +85,10 @@ impl QuickBuild<'_> {
             return in_full(&format!("componentize-py must link {}", file.display()));
         }
         let base = self.base(&version, &componentize)?;
-        match self.import(&base, folders)? {
-            Ok(component) => project_build::write(self.output, &component),
+        let unused = Vec::from_iter(self.unused.iter().map(|name| format!("statehouse:machine/{name}")));
+        match self.import(&base, folders)?.map(|component| narrow(&component, &unused)) {
+            Ok(Ok(component)) => project_build::write(self.output, &component).map(|()| QuickEnd::Built),
+            Ok(Err(why)) => in_full(&format!("the unused imports cannot be removed: {why:#}")),
             Err(PreinitError::Unsupported(why)) => in_full(&why),
             Err(PreinitError::Compile(why)) => bail!("Python's runtime cannot be compiled: {why}"),
             Err(PreinitError::Failed(text)) => {
@@ -86,18 +104,23 @@ impl QuickBuild<'_> {
         Ok(text.split_whitespace().last().unwrap_or("an unknown version").to_owned())
     }
 
-    /// Returns the folder of the base for this tool and contract, and builds it if it is missing.
+    /// Returns the folder of the base for this tool and contract.
+    fn base_folder(&self, version: &str) -> anyhow::Result<PathBuf> {
+        let mut inputs =
+            [BASE, env!("CARGO_PKG_VERSION"), version, self.world, self.program].join("\0").into_bytes();
+        for file in files(self.contract) {
+            inputs.extend(fs::read(&file).with_context(|| format!("cannot read {}", file.display()))?);
+        }
+        Ok(self.directory.join(BASES).join(hex::encode(&Digest::of(&inputs).0[..8])))
+    }
+
+    /// Returns that folder, and builds the base if it is missing.
     fn base(
         &self,
         version: &str,
         componentize: impl Fn(&[PathBuf], &Path) -> anyhow::Result<()>,
     ) -> anyhow::Result<PathBuf> {
-        let mut inputs = [BASE, version, self.world, self.program].join("\0").into_bytes();
-        for file in files(self.contract) {
-            inputs.extend(fs::read(&file).with_context(|| format!("cannot read {}", file.display()))?);
-        }
-        let bases = self.directory.join(BASES);
-        let base = bases.join(hex::encode(&Digest::of(&inputs).0[..8]));
+        let (bases, base) = (self.directory.join(BASES), self.base_folder(version)?);
         if base.join(BASE_COMPONENT).is_file() {
             return Ok(base);
         }
@@ -113,6 +136,7 @@ impl QuickBuild<'_> {
         // The component gets its name last, so that an interrupted build leaves no base.
         let partial = base.join("partial.wasm");
         componentize(std::slice::from_ref(&base), &partial)?;
+        super::link_libraries(&partial, &RESETS)?;
         fs::rename(&partial, base.join(BASE_COMPONENT))
             .with_context(|| format!("cannot rename {}", partial.display()))?;
         Ok(base)
@@ -130,9 +154,13 @@ impl QuickBuild<'_> {
         let initialization = Initialization { request: request.as_bytes(), mounts, time_ms, resets: &RESETS };
         let component = crate::project_build::read(&base.join(BASE_COMPONENT))?;
         let compiler = compiler::cached()?;
+        let mut importing = None;
         Ok(preinitialize(&component, &initialization, |component| {
-            let _progress = Progress::start("compiling Python's runtime");
-            compiler.compile_quickly(component, Codegen::Optimised)
+            let compiling = Progress::start("compiling Python's runtime");
+            let code = compiler.compile_quickly(component, Codegen::Optimised);
+            drop(compiling);
+            importing.replace(Progress::start("importing the machine"));
+            code
         }))
     }
 }

@@ -3,6 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
+use statehouse::wasm::{Compiler, Limits, inspect};
+
 use super::{in_project, new_project, path, tools, write_script};
 use crate::harness::process::{Done, assert_has, directory, finish, program, run_with, write_file};
 
@@ -66,11 +68,21 @@ impl Project {
 
     /// Builds quickly, without a time limit.
     fn build(&self) -> Done {
+        self.build_with(&["--quick"])
+    }
+
+    fn build_with(&self, options: &[&str]) -> Done {
         let mut path_with_tool = self.0.join("../bin:").into_os_string();
         path_with_tool.push(path());
         let mut command = program();
-        command.args(["module", "build", "--quick", "--out", "../quick.wasm"]).env_remove("VIRTUAL_ENV");
+        command.args(["module", "build", "--out", "../quick.wasm"]).args(options).env_remove("VIRTUAL_ENV");
         finish(in_project(&mut command, &self.0, path_with_tool))
+    }
+
+    /// Whether the last build's component imports the interface `messages`.
+    fn has_messages(&self) -> bool {
+        let bytes = std::fs::read(self.0.join("../quick.wasm")).unwrap();
+        inspect(&bytes, &Limits::default(), &Compiler::InProcess).unwrap().newest_import().is_some()
     }
 
     /// Returns the answers and the log of the last build's component.
@@ -90,6 +102,11 @@ fn a_quick_build_of_python_behaves_like_a_full_build() {
     let answers = project.run();
     assert_has(&answers, &["adding b'5'", "121", "Fraction(53, 4)"]);
 
+    // A build for a cluster takes the same base, without the imports that would need a later cluster.
+    project.build_with(&[]).ok();
+    assert_eq!(project.run(), answers);
+    assert!(!project.has_messages());
+
     // Each edit follows the last one at once, and keeps the size of the file.
     project.write("rate.txt", "4");
     project.write("machine.py", &MACHINE.replace("total = 100", "total = 200"));
@@ -107,6 +124,7 @@ fn a_quick_build_of_python_behaves_like_a_full_build() {
     }
     project.write("machine.py", &format!("from wit_world.imports import messages\n{MACHINE}"));
     project.build().ok();
+    assert!(project.has_messages());
     assert_eq!(project.tool_runs(), 1, "only the base needs componentize-py");
     assert!(!project.0.join("tally.component.wasm").exists());
 

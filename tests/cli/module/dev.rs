@@ -377,6 +377,15 @@ fn a_typed_machine_is_compiled_once_and_its_examples_work() {
 }
 
 #[test]
+fn an_upload_to_the_node_is_compiled_with_the_cache() {
+    let project = Scripted::new("notes", "stored");
+    let mut dev = project.start(&["--no-checks"]);
+    dev.next("created");
+    dev.run(&["machine", "create", "other", "--module", &component("counter")]).ok();
+    assert_eq!(entries(&project.root.path().join("cache")).len(), 2);
+}
+
+#[test]
 fn a_second_start_and_a_port_in_use_are_refused_without_harm() {
     let project = Scripted::new("notes", "stored");
     let mut dev = project.start(&["--no-checks"]);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use rustix::fs::Mode;
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group, umask};
-use tokio::process::{Child, Command};
+use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
 use crate::toolchain::compiler::this_program;
 
@@ -40,9 +40,16 @@ impl Launcher {
 
     /// Creates the command `statehouse module SUBCOMMAND`, in a process group of its own.
     pub fn command(&self, subcommand: &str) -> Command {
-        let mut command = Command::new(&self.program);
-        command.arg0("statehouse").args(["module", subcommand]).process_group(0).stdin(Stdio::null());
+        let mut command = self.tool(std::process::Command::new(&self.program));
+        command.arg0("statehouse").args(["module", subcommand]).stdin(Stdio::null());
         command.args(self.is_draft.then_some("--draft"));
+        command
+    }
+
+    /// Gives any command a process group of its own, and the user's mask.
+    pub fn tool(&self, command: std::process::Command) -> Command {
+        let mut command = Command::from(command);
+        command.process_group(0);
         let mask = self.mask;
         let prepare = move || -> io::Result<()> {
             umask(mask);
@@ -62,9 +69,14 @@ pub struct Job {
 }
 
 impl Job {
-    /// Starts a command of [`Launcher::command`].
+    /// Starts a command of a [`Launcher`].
     pub fn start(command: &mut Command) -> anyhow::Result<Job> {
         Ok(Job { child: command.spawn().context("cannot start a child process")? })
+    }
+
+    /// Takes the job's standard input and output, if both are piped.
+    pub fn take_pipes(&mut self) -> Option<(ChildStdin, ChildStdout)> {
+        self.child.stdin.take().zip(self.child.stdout.take())
     }
 
     /// Waits for the job's end, and returns whether it succeeded. Cancel safe.

@@ -9,6 +9,7 @@
 //! - `session`: the loop; `target`: builds and deploys one machine
 //! - `sources`: watches the files; `job`: runs child processes
 //! - `machine`: creates and upgrades the machine; `checks`: the checks after an upgrade
+//! - `types`: the type check of TypeScript, beside an upgrade
 //! - `listed`: withdraws the roles and destinations that have left the file
 //! - `workspace`: the command's directory in the project; `report`: its output
 
@@ -20,6 +21,7 @@ mod report;
 mod session;
 mod sources;
 mod target;
+mod types;
 mod workspace;
 
 use std::io::IsTerminal;
@@ -118,6 +120,7 @@ impl Develop {
         let mut signals = Signals::catch()?;
         let service = self.start_node(workspace, &application.origins).await?;
         let (node, addresses) = (service.node.clone(), service.addresses.clone());
+        node.use_local_compiler(compiler.clone());
         let context = DevContext {
             options: &self,
             global,

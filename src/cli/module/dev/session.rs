@@ -173,6 +173,9 @@ impl<'a> DevSession<'a> {
         loop {
             let targets = &mut self.targets;
             let checks = async {
+                for target in targets.iter_mut() {
+                    target.report_types().await?;
+                }
                 for target in targets.iter_mut().filter(|target| matches!(target.due, DueWork::Checks)) {
                     target.check(workspace, &roles).await?;
                 }

@@ -9,6 +9,7 @@ use super::job::{Job, Launcher};
 use super::machine::DevMachine;
 use super::report::Reporter;
 use super::sources::{Edit, EditKind, Sources};
+use super::types::TypeCheck;
 use super::workspace::Workspace;
 use crate::cli::Global;
 use crate::cli::application::{MachineCode, MachineSpec};
@@ -53,6 +54,10 @@ pub struct DevTarget {
     component: PathBuf,
     /// `None` if they are turned off, or the machine has no project.
     checks: Option<Checks>,
+    /// `None` unless it is written in TypeScript.
+    types: Option<TypeCheck>,
+    /// Whether a save has started one of its builds.
+    was_edited: bool,
 }
 
 /// The end of a build.
@@ -94,7 +99,9 @@ impl DevTarget {
             limits: set.into_iter().filter(Assignment::is_input_limit).collect(),
         });
         let launcher = context.launcher.clone().with_draft(is_draft);
-        let target = DevTarget { machine, due: DueWork::Build(None), launcher, component, checks };
+        let types = root.filter(|_| language == Some(Language::Ts)).cloned().map(TypeCheck::new);
+        let due = DueWork::Build(None);
+        let target = DevTarget { machine, due, launcher, component, checks, types, was_edited: false };
         let mut sources =
             Sources::watch(root.into_iter().chain(&spec.watch).chain(&context.watched).cloned().collect())?;
         target.watch_dependencies(&mut sources);
@@ -114,6 +121,7 @@ impl DevTarget {
     pub async fn update(&mut self, sources: &mut Sources, root: &Path) -> anyhow::Result<()> {
         let DueWork::Build(edit) = &self.due else { return Ok(()) };
         let saved = edit.as_ref().map_or_else(Clock::start, |edit| edit.since);
+        self.was_edited |= edit.is_some();
         sources.settle().await?;
         self.machine
             .reporter
@@ -124,6 +132,9 @@ impl DevTarget {
             _ => BuildEnd::Finished { has_succeeded: true, missed: None },
         };
         self.watch_dependencies(sources);
+        if let (Some(types), BuildEnd::Finished { has_succeeded, .. }) = (&mut self.types, &end) {
+            types.begin(*has_succeeded).await;
+        }
         let (is_deployed, missed) = match end {
             BuildEnd::Cancelled(edit) => (false, Some(edit)),
             BuildEnd::Finished { has_succeeded: true, missed } => (self.deploy(saved).await?, missed),
@@ -141,6 +152,19 @@ impl DevTarget {
             None if is_deployed => DueWork::Checks,
             None => DueWork::Nothing,
         };
+        Ok(())
+    }
+
+    /// Reports the type check of the last build, if that is due. Cancel safe.
+    pub async fn report_types(&mut self) -> anyhow::Result<()> {
+        let (Some(types), reporter) = (&mut self.types, &self.machine.reporter) else { return Ok(()) };
+        if let Some(errors) = types.errors(&self.launcher).await {
+            reporter.checked("type", errors.is_empty(), &errors)?;
+        }
+        // Each checker takes hundreds of megabytes, and an application may have a hundred machines.
+        if reporter.has_siblings && !self.was_edited {
+            types.stop();
+        }
         Ok(())
     }
 

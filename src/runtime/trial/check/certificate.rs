@@ -155,10 +155,10 @@ pub fn certify(
 }
 
 /// Runs [`certify`] with code that the caller has compiled: the optimised and the plain code, in this order.
-/// `creation` is the operation that creates the machine.
+/// Without plain code, its comparison is left out. `creation` is the operation that creates the machine.
 pub fn certify_compiled(
     inspected: &Inspected,
-    (optimised, plain): (&[u8], &[u8]),
+    (optimised, plain): (&[u8], Option<&[u8]>),
     creation: Operation,
     actions: &[TestAction],
     users: TestUsers,
@@ -197,22 +197,17 @@ pub(super) fn certify_in(
     let failures = go(&FAILURES, &plan, first)?;
     let replica = go(&REPLICA, &plan, first)?;
     let another = go(&ANOTHER, &plan, second)?;
-    let other_code = go(&PLAIN, &plan, plain)?;
+    let other_code = plain.as_ref().map(|plain| go(&PLAIN, &plan, plain)).transpose()?;
 
     let world = inspected.world;
     let alone = |run: &RunRecord| compared(run, None, difference::within(run), world);
     let way = |run: &RunRecord| compared(run, Some(&one_each), difference::of_ways(&one_each, run), world);
     let same = |run: &RunRecord| compared(run, Some(&replica), difference::of_replicas(&replica, run), world);
+    let mut comparisons =
+        vec![alone(&one_each), way(&long), way(&snapshots), way(&failures), alone(&replica), same(&another)];
+    comparisons.extend(other_code.as_ref().map(same));
     Ok(Certificate {
-        comparisons: vec![
-            alone(&one_each),
-            way(&long),
-            way(&snapshots),
-            way(&failures),
-            alone(&replica),
-            same(&another),
-            same(&other_code),
-        ],
+        comparisons,
         tally: tally(&one_each),
         cost: cost(&replica),
         first_trap: first_trap(&one_each),
@@ -236,21 +231,28 @@ fn first_trap(run: &RunRecord) -> Option<String> {
 pub(super) struct Subjects {
     pub first: Subject,
     pub second: Subject,
-    pub plain: Subject,
+    pub plain: Option<Subject>,
 }
 
 impl Subjects {
     pub fn load(inspected: &Inspected, compiler: &Compiler) -> Result<Subjects, Error> {
         let optimised = inspected.compile(Codegen::Optimised, compiler)?;
         let plain = inspected.compile(Codegen::Plain, compiler)?;
-        Subjects::load_compiled(inspected, &optimised, &plain)
+        Subjects::load_compiled(inspected, &optimised, Some(&plain))
     }
 
-    fn load_compiled(inspected: &Inspected, optimised: &[u8], plain: &[u8]) -> Result<Subjects, Error> {
+    fn load_compiled(
+        inspected: &Inspected,
+        optimised: &[u8],
+        plain: Option<&[u8]>,
+    ) -> Result<Subjects, Error> {
         Ok(Subjects {
             first: inspected.load_compiled(&engine(Codegen::Optimised)?, optimised)?.into(),
             second: inspected.load_compiled(&engine(Codegen::Optimised)?, optimised)?.into(),
-            plain: inspected.load_compiled(&engine(Codegen::Plain)?, plain)?.into(),
+            plain: match plain {
+                Some(plain) => Some(inspected.load_compiled(&engine(Codegen::Plain)?, plain)?.into()),
+                None => None,
+            },
         })
     }
 }

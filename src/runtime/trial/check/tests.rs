@@ -529,7 +529,7 @@ fn certify_keeping(component: &[u8], actions: &[TestAction], only_plain: bool) -
         subject.make =
             |module, seed| Box::new(KeepingSource(module.wasm_guest(seed, GuestSettings::default())));
     };
-    keeping(&mut subjects.plain);
+    keeping(subjects.plain.as_mut().unwrap());
     if !only_plain {
         keeping(&mut subjects.first);
         keeping(&mut subjects.second);

@@ -10,7 +10,7 @@
 //! # Layout
 //! - `graph`: reads a component's core modules and instances; `libraries`: writes the linked module
 
-mod graph;
+pub(super) mod graph;
 mod libraries;
 
 use std::collections::{BTreeMap, HashMap};
@@ -43,6 +43,11 @@ pub fn has_libraries(component: &[u8]) -> bool {
 /// Returns the component with its libraries linked. Fails if it has another structure than `wit-component`
 /// gives to shared libraries, after their initialization.
 pub fn link(component: &[u8]) -> Result<Vec<u8>> {
+    link_keeping(component, &[])
+}
+
+/// Like [`link`], but the functions of libraries that have one of the names `kept` stay exported.
+pub fn link_keeping(component: &[u8], kept: &[&str]) -> Result<Vec<u8>> {
     binary::types(component)?;
     let graph = Graph::read(component)?;
     let libraries = Libraries::of(&graph)?;
@@ -55,7 +60,7 @@ pub fn link(component: &[u8]) -> Result<Vec<u8>> {
         writer.instance(Owner::Other(instance))?;
     }
     let mut linked = component[..HEADER_BYTES].to_vec();
-    for module in [libraries.code_module(&writer.exports)?, libraries.memory_module()?] {
+    for module in [libraries.code_module(&writer.exports, kept)?, libraries.memory_module()?] {
         binary::append(&mut linked, ComponentSectionId::CoreModule.into(), &module);
     }
     linked.extend(writer.bytes);

@@ -14,9 +14,17 @@ use crate::node::background;
 use crate::node::base::Base;
 use crate::node::replica::machine::QueryExecutor;
 use crate::node::upkeep::{checkpoint, resident_snapshots};
+use crate::wasm::compile::LocalCompiler;
 
 /// Development.
 impl Node {
+    /// Compiles later uploads with the user's cache, which has the code of their builds. The first call
+    /// counts.
+    #[doc(hidden)]
+    pub fn use_local_compiler(&self, compiler: LocalCompiler) {
+        self.parts.base.module_cache.local_compiler.get_or_init(|| compiler);
+    }
+
     /// Uploads a component together with its compiled `code`, so that the node does not compile it again. The
     /// code is native, and must come from this program's compiler.
     #[doc(hidden)]

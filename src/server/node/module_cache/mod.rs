@@ -9,7 +9,7 @@ pub(in crate::node) mod components;
 pub(in crate::node) mod function_names;
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -23,9 +23,9 @@ use crate::messages::World;
 use crate::storage::modules::{Artefact, Modules};
 use crate::tables::Description;
 use crate::thread_safe::thread_safe;
-use crate::wasm::compile::Urgency;
+use crate::wasm::compile::{LocalCompiler, Urgency};
 use crate::wasm::validate::ComponentTraits;
-use crate::wasm::{self, Compiler, Engine, LoadError, LoadedComponent};
+use crate::wasm::{self, Codegen, Compiler, Engine, LoadError, LoadedComponent};
 
 /// The interface of one module, once it is read. Concurrent requests wait for the same reading.
 type InterfaceCell = OnceCell<Option<Arc<Interface>>>;
@@ -35,6 +35,8 @@ pub struct ModuleCache {
     files: Modules,
     engine: Engine,
     compiler: Compiler,
+    /// Replaces `compiler` on the node of `module dev`.
+    pub(in crate::node) local_compiler: OnceLock<LocalCompiler>,
     bytes_max: u64,
     /// Modules in memory. Those that no machine runs are unloaded after a while.
     loaded: Mutex<HashMap<Digest, Arc<LoadedComponent>>>,
@@ -57,7 +59,7 @@ pub struct ModuleCache {
 
 thread_safe!(
     ModuleCache: files, engine, compiler, bytes_max, loaded, compiling, failed, interfaces, traits,
-    descriptions, function_names, uses, damaged
+    descriptions, function_names, uses, damaged, local_compiler
 );
 
 /// A request in flight that needs a module, for as long as it is held.
@@ -88,6 +90,7 @@ impl ModuleCache {
             files,
             engine,
             compiler,
+            local_compiler: OnceLock::new(),
             bytes_max,
             loaded: Mutex::default(),
             compiling: Mutex::default(),
@@ -364,9 +367,11 @@ impl ModuleCache {
     }
 
     fn try_compile(&self, digest: Digest, urgency: Urgency) -> Result<std::path::PathBuf, Error> {
-        let compiled = self
-            .compiler
-            .compile_with(&self.bytes(digest)?, urgency)
+        let compiled = match self.local_compiler.get() {
+            Some(local) => local.compile_quickly(&self.bytes(digest)?, Codegen::Optimised),
+            None => self.compiler.compile_with(&self.bytes(digest)?, urgency),
+        };
+        let compiled = compiled
             .map_err(|why| Error::Invalid(format!("the module {digest} cannot be compiled: {why}")))?;
         let artefact = self.files.store_artefact(digest, self.fingerprint(), &compiled)?;
         let _no_removal_meanwhile = self.uses.lock();

@@ -7,7 +7,6 @@ module repeats what componentize-py's runtime does around an import, so that the
 import importlib
 import os
 import sys
-from typing import Any
 
 # These modules exist only in componentize-py, where type checkers cannot see them.
 Err = importlib.import_module("componentize_py_types").Err
@@ -23,25 +22,24 @@ ARGUMENTS = list(sys.argv)
 
 
 class Export:
-    """Forwards calls to the program's object. The runtime creates one for each exported function."""
+    """Takes the methods of the program's object. The runtime creates one for each exported function."""
 
-    target: object
+    methods: tuple[str, ...]
 
     def __init__(self) -> None:
         exports.append(self)
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self.target, name)
 
 
 exports: list[Export] = []
 
 
 class Snapshot(Export):
-    pass
+    methods = ("save", "restore")
 
 
 class Behavior(Export):
+    methods = ("apply", "query")
+
     def query(self, view: object, request: bytes) -> bytes:
         """Imports the program. The request has its name, and then the folders of its modules."""
         del Behavior.query
@@ -50,7 +48,9 @@ class Behavior(Export):
         try:
             program = __import__(name)
             for export in exports:
-                export.target = getattr(program, type(export).__name__)()
+                target = getattr(program, type(export).__name__)()
+                for method in export.methods:
+                    setattr(export, method, getattr(target, method))
         except BaseException as error:
             report(error)
             raise Err(Refusal(1, "")) from None

@@ -167,8 +167,9 @@ impl<'a> Libraries<'a> {
         Ok(module.finish())
     }
 
-    /// Writes the linked module. It exports the functions `exports`, each under its position.
-    pub fn code_module(&self, exports: &[Item<'a>]) -> Result<Vec<u8>> {
+    /// Writes the linked module. It exports the functions `exports`, each under its position, and those
+    /// that have one of the names `kept`.
+    pub fn code_module(&self, exports: &[Item<'a>], kept: &[&'a str]) -> Result<Vec<u8>> {
         let mut sections = Sections::default();
         let globals = self.link_globals(&mut sections.globals)?;
         for library in self.libraries.values() {
@@ -185,6 +186,12 @@ impl<'a> Libraries<'a> {
         exported.export(TABLE, ExportKind::Table, 0);
         for (position, item) in exports.iter().enumerate() {
             exported.export(&position.to_string(), ExportKind::Func, self.indexes[item]);
+        }
+        for &name in kept {
+            let index_in = |&instance: &u32| self.indexes.get(&Item::Export { instance, name });
+            if let Some(index) = self.libraries.keys().find_map(index_in) {
+                exported.export(name, ExportKind::Func, *index);
+            }
         }
         let (mut module, mut names) = (Module::new(), NameSection::new());
         names.functions(&sections.names);

@@ -1,6 +1,7 @@
 // Bundles the machine of the project in the current folder:
 //
-//     node main.js [--lenient] [--no-install] [--allow-at-import] js|ts stored|resident COMPONENT OPTIONAL_IMPORT...
+//     node main.js [--lenient] [--no-install] [--no-types] [--allow-at-import] \
+//         js|ts stored|resident COMPONENT OPTIONAL_IMPORT...
 //
 // `statehouse module build` copies this folder and `../guest` into the project's build/statehouse, and runs this
 // file. It then stores build/statehouse/bundle.js in QuickJS, unless the project keeps SpiderMonkey: for that
@@ -133,7 +134,7 @@ try {
   // Only the build for SpiderMonkey writes this file, so an earlier one must not be taken for its result.
   fs.rmSync(component, { force: true });
   const project = { ...settings, machine: await findMachine(settings) };
-  await (project.isTypeScript ? buildTypeScript(project) : build(project));
+  await (project.isTypeScript && !flags["no-types"] ? buildTypeScript(project) : build(project));
 } catch (error) {
   if (!(error instanceof Failure)) throw error;
   console.log(error.message);

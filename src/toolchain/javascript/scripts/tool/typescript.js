@@ -19,7 +19,7 @@ const OUTPUT_FOLDERS = ["dist", "build", "lib", "out"];
 const CHECKOUT_MS = 1000;
 
 /**
- * @param {Project} project
+ * @param {Pick<Project, "workspace" | "manifest">} project
  * @param {string[]} options
  * @param {{signal?: AbortSignal}} [settings]
  */
@@ -66,15 +66,15 @@ export async function aliasesOf(project) {
 }
 
 /**
- * @param {Project} project
- * @param {AbortSignal} signal
+ * @param {Pick<Project, "workspace" | "manifest">} project
+ * @param {AbortSignal} [signal]
  */
 export async function checkTypes(project, signal) {
   const check = (/** @type {string} */ record, /** @type {string[]} */ more) =>
     tsc(
       project,
       ["--noEmit", "--pretty", "false", "--incremental", "--tsBuildInfoFile", join(FOLDER, record), ...more],
-      { signal },
+      signal && { signal },
     );
   let checked = await check("types.tsbuildinfo", []);
   if (checked.output.includes(OUTSIDE_ROOT)) checked = await check("all.tsbuildinfo", ["--rootDir", "/"]);
