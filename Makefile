@@ -64,7 +64,7 @@ build-tests: prepare
 PROJECT_SUITES := $(addprefix test-projects-,rust go python js ts c zig)
 SUITES := check-libraries lint doc check-macos test $(PROJECT_SUITES) $(RELEASES:%=test-upgrade-%) $(addprefix test-,auction \
 	system typed sqlite rust go python javascript other-guests s3 disks console deploy libraries bindings peers \
-	applications public simulation clients kubernetes races interpreter crate install package)
+	applications public web simulation clients kubernetes races interpreter crate install package)
 
 .PHONY: test-all
 test-all: ## run every check and suite, and list their results (as root; hours; SUITES='test-s3 test-go' selects)
@@ -228,6 +228,11 @@ test-simulation: prepare ## let `statehouse simulate` find planted faults; ARGS 
 	$(TESTED_BUILD)
 	for part in $(or $(ARGS),kinds faults seeds); do PATH="$${STATEHOUSE_TOOLS:-$(TOOLS)}/guests/py/bin:$$PATH" \
 		$(WITH_TESTED) python3 -B tests/typed/simulate.py $$part || exit; done
+
+.PHONY: test-web
+test-web: prepare ## follow docs/tutorial-web.md in two shells and headless Chromium
+	$(TESTED_BUILD)
+	$(WITH_TESTED) tests/web/run $(TESTED)
 
 .PHONY: test-auction
 test-auction: prepare ## drive examples/auction and the React hooks in headless Chromium

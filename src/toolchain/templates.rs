@@ -1,5 +1,7 @@
 //! The files of new projects: those of `guests/templates` and `sdk/rust`, which `embedded` links to.
 
+use heck::ToUpperCamelCase;
+
 use super::project::{Language, ProjectWorld};
 use crate::generate::{File, GO_BINDINGS, Sdk, embedded, files};
 
@@ -35,6 +37,16 @@ pub fn of(language: Language, world: ProjectWorld) -> Vec<File> {
     let ignore = (".gitignore", embedded!("templates/gitignore"));
     let scenario = ("scenario.txt", embedded!("templates/scenario.txt"));
     [both, of_world, &library, &[ignore, scenario]].concat()
+}
+
+/// The files of a web application, without the settings of its project, which is in the folder `machine`.
+pub fn web(name: &str) -> Vec<(String, String)> {
+    let of_bank = ["README.md", "machine.ts", "machine.test.js", "scenario.txt"];
+    let project = Sdk::Ts.project().into_iter().filter(|(path, _)| !of_bank.contains(path));
+    let project = project.map(|(path, text)| (format!("machine/{path}"), text.to_owned()));
+    let class = name.to_upper_camel_case();
+    let own = WEB.iter().map(|(path, text)| ((*path).to_owned(), text.replace("MachineName", &class)));
+    project.chain(own).collect()
 }
 
 /// The README: the part of the language, then the common part.
@@ -117,6 +129,22 @@ const TS: &[File] = files! {
 };
 const TS_STORED: &[File] = files! { "machine.ts" <- "templates/ts/stored/machine.ts" };
 const TS_RESIDENT: &[File] = files! { "machine.ts" <- "templates/ts/resident/machine.ts" };
+
+const WEB: &[File] = files! {
+    ".gitignore" <- "templates/web/gitignore",
+    "README.md" <- "templates/web/README.md",
+    "package.json" <- "templates/web/package.json",
+    "package-lock.json" <- "templates/web/package-lock.json",
+    "statehouse.toml" <- "templates/web/statehouse.toml",
+    "machine/machine.ts" <- "templates/web/machine/machine.ts",
+    "machine/machine.test.js" <- "templates/web/machine/machine.test.js",
+    "web/App.tsx" <- "templates/web/web/App.tsx",
+    "web/index.html" <- "templates/web/web/index.html",
+    "web/main.tsx" <- "templates/web/web/main.tsx",
+    "web/style.css" <- "templates/web/web/style.css",
+    "web/tsconfig.json" <- "templates/web/web/tsconfig.json",
+    "web/vite.config.js" <- "templates/web/web/vite.config.js",
+};
 
 const PYTHON: &[File] = files! {
     "counter.py" <- "templates/python/counter.py",

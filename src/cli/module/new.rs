@@ -1,6 +1,6 @@
 //! `statehouse module new`: writes a small project that builds with one command.
 //!
-//! The projects are the counters and typed banks of `guests/templates`, which are built and tested unchanged.
+//! The projects are those of `guests/templates`, which are built and tested unchanged.
 //! Nothing is downloaded, and existing files are never overwritten.
 
 use std::path::{Path, PathBuf};
@@ -21,9 +21,10 @@ const WORLD: &str = "machine-world";
 /// The line of a typed project's file that names the bank's invariant.
 const INVARIANTS: &str = "invariants = [\"audit\"] # queries that `simulate` and `deploy` check\n";
 
-/// Write a new project with tests, ready to build: a counter, or with --typed a bank
+/// Write a new project with tests, ready to build: a counter, a bank (--typed) or a message board (--web)
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
+        statehouse module new board --lang ts --web\n  \
         statehouse module new bank --lang python --typed\n  \
         statehouse module new rate-limiter --lang rust\n  \
         statehouse module new tally --lang python --world resident\n  \
@@ -40,28 +41,43 @@ pub struct New {
     /// Write a machine of plain, typed functions, for `statehouse call`, HTTP and generated clients
     #[arg(long)]
     typed: bool,
+    /// Write a web application: a typed machine in TypeScript, and a React page with a login
+    #[arg(long)]
+    web: bool,
 }
 
 impl New {
     pub fn run(self, global: &Global) -> anyhow::Result<()> {
         check_name(&self.name)?;
-        let project = Project::new(&self.name, self.lang, self.world, self.typed);
+        let project = Project::new(&self.name, self.lang, self.world, self.typed || self.web);
         let directory = PathBuf::from(&project.name);
-        let files = write(&directory, &project)?;
+        let files = match self.web {
+            true => write_files(&directory, web_files_of(&project)?)?,
+            false => write(&directory, &project)?,
+        };
         if global.json {
             return Ok(output::json(&json!({ "directory": project.name, "files": files }))?);
         }
         for file in files {
             output::line(format_args!("{}/{file}", project.name))?;
         }
-        output::notice(format_args!("next: statehouse module dev {0}, and see {0}/README.md", project.name));
+        let name = &project.name;
+        let next = if self.web {
+            format!("cd {name} && npm start")
+        } else {
+            format!("statehouse module dev {name}")
+        };
+        output::notice(format_args!("next: {next}, and see {name}/README.md"));
         Ok(())
     }
 }
 
 /// Writes a project into a new directory, and returns the paths of its files.
 fn write(directory: &Path, project: &Project) -> anyhow::Result<Vec<String>> {
-    let texts = files_of(project)?;
+    write_files(directory, files_of(project)?)
+}
+
+fn write_files(directory: &Path, texts: Vec<(String, String)>) -> anyhow::Result<Vec<String>> {
     if directory.symlink_metadata().is_ok() {
         bail!("{} already exists: choose another name, or remove it", directory.display());
     }
@@ -91,15 +107,34 @@ fn files_of(project: &Project) -> Result<Vec<(String, String)>, Usage> {
     };
     let filled = |text: &str| text.replace(NAME, name).replace(WORLD, world.name());
     let mut files: Vec<_> = templates.iter().map(|(path, text)| (path.to_string(), filled(text))).collect();
+    files.push((FILE.to_string(), settings_of(project) + if *typed { INVARIANTS } else { "" }));
+    files.sort();
+    Ok(files)
+}
+
+/// The paths and texts of the files of a web application around a project.
+fn web_files_of(project: &Project) -> Result<Vec<(String, String)>, Usage> {
+    if project.language != Language::Ts || project.world != ProjectWorld::Stored {
+        return Err(Usage(
+            "--web writes a stored machine in TypeScript: give --lang ts, and no --world".into(),
+        ));
+    }
+    let templates = templates::web(&project.name).into_iter();
+    let mut files = Vec::from_iter(templates.map(|(path, text)| (path, text.replace(NAME, &project.name))));
+    files.push((format!("machine/{FILE}"), settings_of(project)));
+    files.sort();
+    Ok(files)
+}
+
+fn settings_of(project: &Project) -> String {
+    let Project { name, language, world, typed, .. } = project;
     let settings = format!(
         "# Settings of `statehouse module build`.\nname = \"{name}\"\nlanguage = \"{}\"\nworld = \"{}\"\n{}",
         language.name(),
         world.name(),
         if *typed { "typed = true\n" } else { "" }
     );
-    files.push((FILE.to_string(), settings + "strict = true\n" + if *typed { INVARIANTS } else { "" }));
-    files.sort();
-    Ok(files)
+    settings + "strict = true\n"
 }
 
 /// The library of a typed project.

@@ -6,3 +6,4 @@ pub mod composition;
 pub mod dev;
 mod outbox;
 mod undone_commands;
+mod web;
