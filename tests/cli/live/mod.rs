@@ -6,6 +6,7 @@ mod halts;
 mod histories;
 pub mod patches;
 mod phones;
+mod reuse;
 mod stream;
 
 use futures_util::future::join_all;

@@ -1,0 +1,91 @@
+#!/usr/bin/env python3
+"""Measures the update of a chat room's last 50 messages for many end users. Needs `openssl`.
+
+    benches/rooms.py PROGRAM [MEMBERS [MESSAGES [COMPONENT]]]
+
+The room is public, private with an access check, or private without one. The component is guests/rooms, or
+that of `tests/typed/typescript/run build rooms OUT`. Exits with 1 if the room with the check costs more than
+twice the public one.
+"""
+
+import asyncio
+import json
+import resource
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from turns import ISSUER, connect, issue_tokens
+
+COMPONENT = str(Path(__file__).resolve().parent.parent / "guests/rooms/rooms.component.wasm")
+PAGE = 50
+
+
+def processor_ms(pid: int) -> int:
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return 10 * (int(fields[11]) + int(fields[12]))
+
+
+async def measure(node: tuple[str, int], room: int, function: str, tokens: list[str], messages: int) -> float:
+    """Returns the node's milliseconds of processor time for a message."""
+    (address, pid), streams = node, []
+    # Users are not enabled, so a call without a token is trusted.
+    writer = await connect(address, "none")
+
+    async def post(number: int) -> None:
+        assert await writer.post("post", {"room": room, "number": number, "text": f"{number:80}"}) == 200
+
+    for number in range(PAGE):
+        await post(number)
+    call = {"id": "1", "function": function, "arguments": {"room": room, "limit": PAGE}}
+    for member, token in enumerate(tokens):
+        assert await writer.post("join", {"room": room, "user": f"app:{member}"}) == 200
+        stream = await connect(address, token)
+        assert await stream.post("-/live", {"calls": [call]}) == 200
+        assert await stream.update()
+        streams.append(stream)
+    begun_ms = processor_ms(pid)
+    for number in range(PAGE, PAGE + messages):
+        await post(number)
+        assert all(await asyncio.gather(*(stream.update() for stream in streams)))
+    took_ms = processor_ms(pid) - begun_ms
+    for connection in (writer, *streams):
+        connection.writer.close()
+    return took_ms / messages
+
+
+def main(
+    folder: Path, program: str, members: str = "1000", messages: str = "20", module: str = COMPONENT
+) -> bool:
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    tokens = issue_tokens(folder, [str(member) for member in range(int(members))])
+    ports = [word for flag in ("--client", "--peer", "--http") for word in (flag, "127.0.0.1:0")]
+    serve = [program, "serve", "--json", "--log", "error", "--bootstrap", "--data-dir", str(folder / "data")]
+    with subprocess.Popen([*serve, *ports], stdout=subprocess.PIPE) as node:
+        try:
+            assert node.stdout
+            ready = json.loads(node.stdout.readline())["ready"]
+            client = [program, "--endpoints", ready["client"], "--timeout", "600"]
+            # The connections of turns.py call the machine of this name.
+            for line, last in [
+                ("machine create chores --module", module),
+                ("role add", "member"),
+                ("role grant member call --machine chores --function", "*"),
+                (f"issuer add app {ISSUER} --audience app --role member --keys", folder / "keys.json"),
+            ]:
+                subprocess.check_output([*client, *line.split(), str(last)], stderr=subprocess.STDOUT)
+            costs = {}
+            for room, function in enumerate(("public", "private", "unshared")):
+                measured = measure((ready["http"], node.pid), room, function, tokens, int(messages))
+                costs[function] = asyncio.run(measured)
+                print(f"{function}: {costs[function]:.1f} ms of processor time for a message", flush=True)
+            return costs["private"] <= 2 * costs["public"]
+        finally:
+            node.kill()
+
+
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as temporary:
+        sys.exit(0 if main(Path(temporary), *sys.argv[1:]) else 1)

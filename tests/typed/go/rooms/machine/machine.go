@@ -1,0 +1,67 @@
+// Package machine has chat rooms for members.
+package machine
+
+import (
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"statehouse.invalid/sdk/guest"
+	"statehouse.invalid/sdk/wit"
+)
+
+type Failure struct {
+	wit.Failure
+	MembersOnly *uint32
+}
+
+var (
+	messages = guest.NewTable[uint64, string]("messages")
+	// members has the room of each user.
+	members = guest.NewTable[string, uint32]("members")
+
+	isMember = guest.AccessCheck(func(view *guest.View, room uint32) bool {
+		user, _ := view.User()
+		joined, ok := members.Get(view, user)
+		return ok && joined == room
+	})
+)
+
+func init() {
+	guest.Command("post(room, number, text)", func(ctx *guest.Context, room, number uint32, text string) {
+		messages.Set(ctx, uint64(room)<<32|uint64(number), text)
+	}, "")
+	guest.Command("join(room, user)", func(ctx *guest.Context, room uint32, user string) { members.Set(ctx, user, room) }, "")
+	guest.Command("leave(room, user)", func(ctx *guest.Context, _ uint32, user string) { members.Delete(ctx, user) }, "")
+	guest.Query("private(room, limit)", private, "")
+	guest.Query("volatile(source)", volatile, "")
+}
+
+func private(view *guest.View, room, limit uint32) (texts []string, failure *Failure) {
+	if !isMember(view, room) {
+		return nil, &Failure{MembersOnly: &room}
+	}
+	for key, text := range messages.All(view) {
+		if uint32(key>>32) == room {
+			texts = append(texts, text)
+		}
+	}
+	slices.Reverse(texts)
+	return texts[:min(len(texts), int(limit))], nil
+}
+
+func volatile(view *guest.View, source string) float64 {
+	switch source {
+	case "time":
+		return float64(view.Time().UnixMilli())
+	case "index":
+		return float64(view.Index())
+	case "revision":
+		return float64(view.Revision())
+	case "clock":
+		return float64(time.Now().UnixMilli())
+	case "elapsed":
+		return float64(time.Since(time.Unix(0, 0)).Milliseconds())
+	}
+	return rand.Float64()
+}

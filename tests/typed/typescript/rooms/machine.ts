@@ -1,0 +1,38 @@
+import { accessCheck, command, type QueryContext, query, t, table } from "./statehouse/guest.js";
+
+const Failure = t.enum("failure", ["membersOnly"]);
+const messages = table("messages", t.tuple(t.u32, t.u32), t.string);
+const members = table("members", t.tuple(t.u32, t.string), t.bool);
+const membership = { args: { room: t.u32, user: t.string } };
+const page = { args: { room: t.u32, limit: t.u32 }, returns: t.list(t.string), throws: Failure };
+
+const isMember = (room: number, { user }: QueryContext) => members.has([room, user ?? ""]);
+const mayRead = accessCheck(isMember);
+
+export const post = command(
+  { args: { room: t.u32, number: t.u32, text: t.string } },
+  ({ room, number, text }) => messages.set([room, number], text),
+);
+export const join = command(membership, ({ room, user }) => members.set([room, user], true));
+export const leave = command(membership, ({ room, user }) => members.delete([room, user]));
+
+const latest = query(page, ({ room, limit }) => [
+  ...messages.values({ prefix: [room], reverse: true, limit }),
+]);
+
+const forMembers = (check: typeof isMember) =>
+  query(page, (args, context) => {
+    if (!check(args.room, context)) throw Failure.refusal("membersOnly");
+    return latest.run(args, context);
+  });
+const checked = forMembers(mayRead);
+export const unshared = forMembers(isMember);
+export { checked as private, latest as public };
+
+export const volatile = query({ args: { source: t.string }, returns: t.f64 }, ({ source }, context) => {
+  if (source === "time") return context.time;
+  if (source === "index") return Number(context.index);
+  if (source === "revision") return Number({ ...context }.revision);
+  if (source === "clock") return Date.now();
+  return source === "elapsed" ? performance.now() : Math.random();
+});
