@@ -22,7 +22,7 @@ cd "$here"
 target=wasm32-unknown-unknown
 wasi=wasm32-wasip2
 reference=$(cat reference-toolchain.txt)
-guests="kv counter notes limiter queue orders bank plain-bank courier checkout stock tariff branch lots plain-lots later-lots visitors rooms desk chores"
+guests="kv counter notes limiter queue orders bank plain-bank courier checkout stock tariff branch lots plain-lots later-lots visitors rooms desk chores requester"
 bad="globals hash-order stack"
 bad_of_wasi="clock randomness"
 check=no
@@ -35,7 +35,7 @@ for argument in "$@"; do
     case $argument in
         --check) check=yes ;;
         --prepare) prepare=yes ;;
-        kv | counter | notes | limiter | queue | orders | bank | plain-bank | courier | checkout | stock | tariff | branch | lots | plain-lots | later-lots | visitors | rooms | desk | chores | sqlite)
+        kv | counter | notes | limiter | queue | orders | bank | plain-bank | courier | checkout | stock | tariff | branch | lots | plain-lots | later-lots | visitors | rooms | desk | chores | requester | sqlite)
             guests=$argument bad='' bad_of_wasi=''
             ;;
         bad) guests='' ;;

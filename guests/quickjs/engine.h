@@ -26,6 +26,7 @@ typedef enum {
     LIMIT,
     KIND,
     LEVEL,
+    REQUEST,
 } Parameter;
 
 typedef struct {
@@ -60,7 +61,7 @@ bool any_bytes_of(JSValue value, Bytes *bytes);
 void add_rows(JSValue codec);
 
 // values.c
-extern Record CONTEXT, VIEW, VARIANT, LEASE_END, UPGRADE, PAIR, OUTCOME;
+extern Record CONTEXT, VIEW, VARIANT, LEASE_END, UPGRADE, PAIR, OUTCOME, RESPONSE;
 void prepare_records(void);
 bool is_bytes(JSValue value);
 Bytes bytes_of(JSValue array);

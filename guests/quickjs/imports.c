@@ -207,6 +207,57 @@ static JSValue current_outcome(JSValue *) {
     return new_record(&OUTCOME, values);
 }
 
+// Borrows the texts of an array. The list's `ptr` is NULL after an exception.
+static stored_list_string_t strings_of(JSValue array) {
+    int64_t count;
+    if (JS_GetLength(js, array, &count) < 0) return (stored_list_string_t){};
+    stored_list_string_t list = {js_calloc(js, count + 1, sizeof *list.ptr), count};
+    for (size_t at = 0; list.ptr && at < list.len; at++) {
+        JSValue text = JS_GetPropertyUint32(js, array, at);
+        list.ptr[at] = string_of(text);
+        JS_FreeValue(js, text);
+    }
+    return list;
+}
+
+// The converted request is an array of its fields, in which each name is followed by its value.
+static JSValue start_request(JSValue *arguments) {
+    JSValue fields[6], result = JS_EXCEPTION;
+    for (size_t at = 0; at < COUNT(fields); at++) fields[at] = JS_GetPropertyUint32(js, arguments[1], at);
+    stored_list_string_t lists[] = {strings_of(fields[1]), strings_of(fields[2]), strings_of(fields[3])};
+    if (lists[0].ptr && lists[1].ptr && lists[2].ptr) {
+        statehouse_machine_requests_request_t request = {
+            .method = string_of(fields[0]),
+            .path = lists[0],
+            .query = {(void *)lists[1].ptr, lists[1].len / 2},
+            .headers = {(void *)lists[2].ptr, lists[2].len / 2},
+            .body = bytes_of(fields[4]),
+            .deadline_ms = number_of(fields[5]),
+        };
+        uint64_t id;
+        uint8_t failure;
+        bool is_ok = statehouse_machine_requests_start(STRING(0), &request, LIST(2), &id, &failure);
+        result = is_ok ? JS_NewBigUint64(js, id) : fail(MESSAGE_FAILURES[failure]);
+    }
+    for (size_t at = 0; at < COUNT(lists); at++) js_free(js, lists[at].ptr);
+    for (size_t at = 0; at < COUNT(fields); at++) JS_FreeValue(js, fields[at]);
+    return result;
+}
+
+static JSValue current_response(JSValue *) {
+    statehouse_machine_requests_response_t response;
+    if (!statehouse_machine_requests_current_response(&response)) return JS_UNDEFINED;
+    JSValue headers = JS_NewArray(js);
+    for (size_t at = 0; at < response.headers.len; at++) {
+        JSValue pair = JS_NewArray(js);
+        append(pair, 0, take_text(response.headers.ptr[at].f0));
+        append(pair, 1, take_text(response.headers.ptr[at].f1));
+        append(headers, at, pair);
+    }
+    if (response.headers.len > 0) free(response.headers.ptr);
+    return new_record(&RESPONSE, (JSValue[]){headers, JS_NewBool(js, response.is_cut)});
+}
+
 static JSValue write_chunk(JSValue *arguments) {
     Bytes chunk = bytes_of(arguments[0]);
     snapshot_stream_write(chunk.ptr, chunk.len);
@@ -252,6 +303,8 @@ static const NativeFunction FUNCTIONS[] = {
     {INTERFACE("messages"), "currentTimer", current_timer, {}},
     {INTERFACE("messages"), "currentSender", current_sender, {}},
     {INTERFACE("messages"), "currentOutcome", current_outcome, {}},
+    {INTERFACE("requests"), "start", start_request, {TEXT, REQUEST, BYTES}},
+    {INTERFACE("requests"), "currentResponse", current_response, {}},
     {INTERFACE("snapshot-stream"), "write", write_chunk, {BYTES}},
     {INTERFACE("snapshot-stream"), "read", read_chunk, {U32}},
     {ENGINE, "encode", encode, {ANY}},
@@ -268,7 +321,7 @@ static const char *const CONVERTERS[] = {
     [TEXT] = "text",     [LINE] = "line",
     [U32] = "u32",       [U64] = "u64",
     [LIMIT] = "limit",   [KIND] = "kind",
-    [LEVEL] = "level",
+    [LEVEL] = "level",   [REQUEST] = "request",
 };
 
 // The string "put".

@@ -84,9 +84,10 @@ Record LEASE_END = {.names = {"lease", "keys"}};
 Record UPGRADE = {.names = {"previous", "argument"}};
 Record PAIR = {.names = {"key", "value"}};
 Record OUTCOME = {.names = {"id", "status", "code", "body"}};
+Record RESPONSE = {.names = {"headers", "isCut"}};
 
 void prepare_records(void) {
-    Record *records[] = {&CONTEXT, &VIEW, &VARIANT, &LEASE_END, &UPGRADE, &PAIR, &OUTCOME};
+    Record *records[] = {&CONTEXT, &VIEW, &VARIANT, &LEASE_END, &UPGRADE, &PAIR, &OUTCOME, &RESPONSE};
     for (size_t at = 0; at < COUNT(records); at++) {
         Record *record = records[at];
         record->model = JS_NewObject(js);

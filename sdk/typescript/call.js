@@ -11,6 +11,7 @@
  * @property {{user(): string | undefined}} identity
  * @property {HostMessages} [messages] Absent in a component that does not use it.
  * @property {{roles(): string[], claims(): string}} [profile] Likewise.
+ * @property {HostRequests} [requests] Likewise.
  * @property {<T>(run: () => T) => T} [later] Only in the test host: runs a function with a later clock.
  */
 
@@ -46,6 +47,16 @@
  * @property {() => HostOutcome | undefined} currentOutcome
  */
 
+/**
+ * It fails as `HostMessages` does.
+ * @typedef {object} HostRequests
+ * @property {(destination: string, request: HostRequest, reply: Uint8Array) => bigint} start
+ * @property {() => HostResponse | undefined} currentResponse
+ */
+
+/** @typedef {{method: string, path: string[], query: [string, string][], headers: [string, string][]}} Head */
+/** @typedef {Head & {body: Uint8Array, deadlineMs: bigint}} HostRequest */
+/** @typedef {{headers: [string, string][], isCut: boolean}} HostResponse */
 /** @typedef {"answered" | "refused" | "failed" | "unknown-receiver" | "denied" | "unknown"} Status */
 /** @typedef {{id: bigint, status: Status, code: number, body: Uint8Array}} HostOutcome */
 

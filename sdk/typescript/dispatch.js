@@ -13,6 +13,7 @@ import { ASKED_POSITION, OBSERVE } from "./observed.js";
 import * as operator from "./operator.js";
 import { profileFor } from "./profile.js";
 import { Registry } from "./registry.js";
+import * as requests from "./requests.js";
 import { Signature } from "./signature.js";
 import { declaredTables } from "./table.js";
 import { toWit } from "./wit.js";
@@ -190,9 +191,14 @@ export class Context {
     return messages.currentTimer();
   }
 
-  /** The end of the message or webhook, if this call is its reply. */
+  /** The end of the message, webhook or request, if this call is its reply. */
   get outcome() {
     return messages.currentOutcome();
+  }
+
+  /** In the reply of a request: the response's headers, by their names in lower case, and whether it was cut. */
+  get response() {
+    return requests.currentResponse();
   }
 
   /**
@@ -227,6 +233,7 @@ export class Context {
 
   /**
    * Deletes a timer. Returns false if there is none with this id, for example because it has fired.
+   * With the id of a request, it ends the attempts; the reply still runs.
    * @param {bigint} timer
    */
   cancel(timer) {
@@ -261,6 +268,16 @@ export class Context {
    */
   postRaw(destination, body, reply) {
     return messages.post(destination, body, reply);
+  }
+
+  /**
+   * Sends an HTTP request below a destination, and repeats it until it gets a final response or its deadline.
+   * @param {string} destination
+   * @param {import("./requests.js").RequestOptions} options
+   * @param {LocalCall} reply The call that receives the `outcome` and the `response`.
+   */
+  request(destination, options, reply) {
+    return requests.start(destination, options, reply);
   }
 }
 

@@ -33,6 +33,7 @@ export { accessCheck } from "./observed.js";
 
 /** @typedef {import("./dispatch.js").Context} Context */
 /** @typedef {import("./messages.js").Outcome} Outcome */
+/** @typedef {import("./requests.js").RequestOptions} RequestOptions */
 
 /**
  * @typedef {Pick<Context, "time" | "index" | "revision" | "user" | "roles" | "claims">

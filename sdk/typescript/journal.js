@@ -5,7 +5,7 @@ import { copyOf } from "./changes.js";
 import { current } from "./call.js";
 import { Refusal } from "./errors.js";
 
-/** @import { Call, Host, HostLeases, HostMessages, Store } from "./call.js" */
+/** @import { Call, Host, HostLeases, HostMessages, HostRequests, Store } from "./call.js" */
 
 /** The most bytes of former rows that are kept to undo inner calls. */
 const FORMER_BYTES_MAX = 8 << 20;
@@ -36,6 +36,7 @@ export class Journal {
       events: { emit: (key, value) => this.held.push(() => host.events.emit(key, value)) },
       leases: this.#leases(host.leases),
       ...(host.messages && { messages: this.#messages(host.messages) }),
+      ...(host.requests && { requests: this.#requests(host.requests) }),
     };
   }
 
@@ -134,6 +135,21 @@ export class Journal {
       cancel: (timer) => messages.cancel(timer) && final(true, `cancelled the timer ${timer}`),
       send: (name, command, reply) => final(messages.send(name, command, reply), `sent a message to ${name}`),
       post: (name, body, reply) => final(messages.post(name, body, reply), `posted a webhook to ${name}`),
+    };
+  }
+
+  /**
+   * @param {HostRequests} requests
+   * @returns {HostRequests}
+   */
+  #requests(requests) {
+    return {
+      ...requests,
+      start: (name, request, reply) => {
+        const id = requests.start(name, request, reply);
+        this.undo.push(`sent a request to ${name}`);
+        return id;
+      },
     };
   }
 }

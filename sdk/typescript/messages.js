@@ -72,11 +72,11 @@ export class Remote {
   }
 }
 
-/** The end of a message or a webhook. */
+/** The end of a message, a webhook or a request. */
 export class Outcome {
   /** @param {HostOutcome} outcome */
   constructor({ id, status, code, body }) {
-    /** The id that `send` or `post` returned. */
+    /** The id that `send`, `post` or `request` returned. */
     this.id = id;
     this.status = status;
     /** The code of the refusal, or the HTTP status; otherwise 0. */
@@ -148,7 +148,7 @@ function signatureOf(subject, callee) {
  * @param {LocalCall | RemoteCall} invocation
  * @param {"task" | "remote"} kind The kind that is allowed besides a command.
  */
-function encode(subject, invocation, kind) {
+export function encode(subject, invocation, kind) {
   const found = isObject(invocation) && "callee" in invocation ? invocation.kind : undefined;
   if (found !== kind && found !== "command") {
     const expected = `a ${kind} or a command with its arguments, as in \`name.with({ ... })\``;
@@ -167,7 +167,7 @@ function encode(subject, invocation, kind) {
  * @param {string} subject
  * @param {{bytes: number, aheadMs?: bigint, name?: string}} entry
  */
-function explained(error, subject, { bytes, aheadMs, name }) {
+export function explained(error, subject, { bytes, aheadMs, name }) {
   const problems = {
     "outbox-full":
       "the outbox has reached the machine's setting `outbox_bytes`: wait until entries end, or raise the setting",
@@ -254,12 +254,14 @@ export function post(destination, body, reply) {
 /**
  * Returns the JSON of a webhook. Refuses the values whose contents `JSON.stringify` would lose.
  * @param {unknown} value
+ * @param {"post" | "request"} [subject]
  */
-export function toJson(value) {
+export function toJson(value, subject = "post") {
   /** @type {(found: string) => never} */
   const refuse = (found) => {
+    const raw = subject === "post" ? "to postRaw" : "as `body`";
     throw new TypeError(
-      `post: JSON cannot hold ${found}: convert it, or pass \`T.encode(value)\` to postRaw`,
+      `${subject}: JSON cannot hold ${found}: convert it, or pass \`T.encode(value)\` ${raw}`,
     );
   };
   const json = JSON.stringify(value, (_, member) => {

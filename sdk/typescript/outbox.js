@@ -1,29 +1,32 @@
 // The outbox of the test host. It follows a node's rules for limits, retries and replies.
 
 import { NOT_READY } from "./errors.js";
+import { toUtf8 } from "./json.js";
 import { DELAY_MS_MAX, Outcome, PAYLOAD_BYTES_MAX } from "./messages.js";
 
-/** @import { HostMessages, HostOutcome } from "./call.js" */
+/** @import { Head, HostMessages, HostOutcome, HostRequests, HostResponse } from "./call.js" */
 /** @import { OutboxFailure } from "./messages.js" */
 
 /**
  * @typedef {object} Entry
  * @property {bigint} id
- * @property {"timer" | "message" | "webhook" | "reply"} kind A reply is an entry only after it has failed.
+ * @property {"timer" | "message" | "webhook" | "request" | "reply"} kind A reply is an entry only after it has failed.
  * @property {string} target The receiver or the destination; empty for a timer.
  * @property {Uint8Array} payload The command, or the body of a webhook.
  * @property {Uint8Array | undefined} reply
- * @property {number} due The time of the next attempt, or of the failure.
+ * @property {number} due The time of the next attempt, of the failure, or of a request's deadline.
  * @property {number} start The time from which the ticks of a timer count, or of a reply's first attempt.
  * @property {number} intervalMs
  * @property {number} attempts The attempts that have failed in a row.
  * @property {string} reason Why the last attempt failed.
  * @property {boolean} isFailed Whether it waits for an operator.
- * @property {HostOutcome} [outcome] The outcome that a reply carries.
+ * @property {Head & {deadline: number, isCancelled: boolean}} [request]
+ * @property {FullOutcome} [outcome] The outcome that a reply carries.
  */
 
-/** @typedef {{timer?: bigint, sender?: string, outcome?: HostOutcome}} Origin The source of a command. */
-/** @typedef {Omit<HostOutcome, "id">} Receipt How a command has ended. */
+/** @typedef {HostOutcome & {response?: HostResponse}} FullOutcome */
+/** @typedef {{timer?: bigint, sender?: string, outcome?: FullOutcome}} Origin The source of a command. */
+/** @typedef {Omit<FullOutcome, "id">} Receipt How a command has ended. */
 /** @typedef {(command: Uint8Array, origin: Origin) => Receipt} Runner */
 
 /**
@@ -83,9 +86,9 @@ export class Outbox {
   }
 
   /**
-   * Returns the interface `messages` for one input.
+   * Returns the interfaces `messages` and `requests` for one input.
    * @param {Input} input
-   * @returns {HostMessages}
+   * @returns {HostMessages & HostRequests}
    */
   imports(input) {
     /** @type {(kind: "message" | "webhook") => HostMessages["send"]} */
@@ -108,6 +111,15 @@ export class Outbox {
       cancel: (id) => {
         input.countChange();
         const timer = this.entries.get(id);
+        if (timer?.request && !timer.request.isCancelled) {
+          this.entries.set(id, {
+            ...timer,
+            due: this.#now,
+            request: { ...timer.request, isCancelled: true },
+          });
+          input.onRollBack(() => this.entries.set(id, timer));
+          return true;
+        }
         if (timer?.kind !== "timer") return false;
         this.#remove(timer);
         input.onRollBack(() => this.#insert(timer));
@@ -115,29 +127,43 @@ export class Outbox {
       },
       send: sending("message"),
       post: sending("webhook"),
+      start: (target, { body, deadlineMs, ...head }, reply) => {
+        input.countChange();
+        if (!NAME.test(target)) throw failure("bad-name");
+        if (deadlineMs > DELAY_MS_MAX) throw failure("too-far");
+        const [payload, due] = [body.slice(), this.#now + Number(deadlineMs)];
+        const request = { ...head, deadline: due, isCancelled: false };
+        return this.#enqueue(input, { ...BLANK, kind: "request", target, payload, reply, due, request });
+      },
+      currentResponse: () => input.origin.outcome?.response,
       currentTimer: () => input.origin.timer,
       currentSender: () => input.origin.sender,
       currentOutcome: () => input.origin.outcome,
     };
   }
 
-  /** Returns the timer or reply that is due first. */
+  /** Returns the timer, reply or request that is due first. */
   next() {
     let first;
     for (const entry of this.entries.values()) {
-      if (entry.isFailed || (entry.kind !== "timer" && entry.kind !== "reply")) continue;
+      if (entry.isFailed || entry.kind === "message" || entry.kind === "webhook") continue;
       if (!first || entry.due < first.due || (entry.due === first.due && entry.id < first.id)) first = entry;
     }
     return first;
   }
 
   /**
-   * Applies the command of a timer or reply that is due.
+   * Applies the command of a timer or reply that is due. An overdue request ends as `unknown`, the hardest case.
    * @param {Entry} entry
    * @param {Runner} run
    */
   fire(entry, run) {
-    if (entry.intervalMs > 0) {
+    if (entry.request) {
+      const body = toUtf8(
+        entry.request.isCancelled ? "the request was cancelled" : "the deadline has passed",
+      );
+      this.settle(entry, { status: "unknown", code: 0, body, response: { headers: [], isCut: false } }, run);
+    } else if (entry.intervalMs > 0) {
       this.#tick(entry, run);
     } else {
       this.#remove(entry);

@@ -70,8 +70,9 @@ function originOf({ timer, machine, reply }) {
   if (timer !== undefined) return { timer: BigInt(timer) };
   if (machine !== undefined) return { sender: machine };
   if (!reply) return {};
-  const { id, status, code, body } = reply;
-  return { outcome: { id: BigInt(id), status, code, body: bytesOf(body) } };
+  const { id, status, code, body, response } = reply;
+  const rest = response && { response: { headers: response.headers, isCut: response.is_cut } };
+  return { outcome: { id: BigInt(id), status, code, body: bytesOf(body), ...rest } };
 }
 
 /**

@@ -60,8 +60,13 @@ export { DuplicateError, GlobalStateError, IndexNotReadyError, Refusal, ReplayEr
 
 /**
  * The end of a message or a webhook. By default it is `answered`: a message with `null`, and a webhook with
- * the code 200 and no body.
- * @typedef {{status?: Status, code?: number, body?: string | Uint8Array}} Ending
+ * the code 200 and no body. Only a request has `headers` and `isCut`.
+ * @typedef {object} Ending
+ * @property {Status} [status]
+ * @property {number} [code]
+ * @property {string | Uint8Array} [body]
+ * @property {Record<string, string>} [headers]
+ * @property {boolean} [isCut]
  */
 
 // The limits of `wit/machine.wit`, and a node's default for commands.
@@ -210,6 +215,12 @@ class Call {
     const { lastLease } = state;
     this.#state = state;
     this.#undo.push(() => Object.assign(state, { lastLease }));
+    const outbox = state.outbox.imports({
+      origin,
+      countChange: () => this.check("outbox changes of one input", ++this.#outboxChanges, OUTBOX_CHANGES_MAX),
+      countWrite: (bytes) => this.#countWrite(bytes),
+      onRollBack: (undo) => this.#undo.push(undo),
+    });
     /** @type {Host} */
     this.host = {
       store: this.#store(),
@@ -217,13 +228,8 @@ class Call {
       identity: { user: () => user },
       profile: { roles: () => [...roles], claims: () => claims },
       later: (run) => withClock(Number(state.time) + LATER_MS, run),
-      messages: state.outbox.imports({
-        origin,
-        countChange: () =>
-          this.check("outbox changes of one input", ++this.#outboxChanges, OUTBOX_CHANGES_MAX),
-        countWrite: (bytes) => this.#countWrite(bytes),
-        onRollBack: (undo) => this.#undo.push(undo),
-      }),
+      messages: outbox,
+      requests: outbox,
       events: {
         emit: (key, value) => {
           this.#write(key, value);
@@ -471,8 +477,15 @@ function clientError(error, signature) {
 function receiptOf({ kind }, ending) {
   if (ending instanceof Refusal)
     return { status: "refused", code: TYPED_ERROR, body: toUtf8(ending.message) };
-  checkOptions("settle", ending, ["status", "code", "body"]);
-  const { status = "answered" } = ending;
+  checkOptions("settle", ending, [
+    "status",
+    "code",
+    "body",
+    ...(kind === "request" ? ["headers", "isCut"] : []),
+  ]);
+  const { status = "answered", headers = {}, isCut = false } = ending;
+  if (isCut && status === "answered")
+    throw new TypeError("a cut response is never `answered`: use `unknown`");
   if (!STATUSES.includes(status)) {
     throw new TypeError(`unknown status ${show(status)}: expected one of ${STATUSES.join(", ")}`);
   }
@@ -481,11 +494,16 @@ function receiptOf({ kind }, ending) {
       "a refusal needs a `code`: give one, or pass a typed error such as `Failure.refusal(...)`",
     );
   }
-  const isWebhook = kind === "webhook";
+  const isWebhook = kind !== "message";
   const answered = isWebhook ? { code: 200, body: "" } : { code: 0, body: "null" };
   const defaults = status === "answered" ? answered : { code: 0, body: status };
   const { code = defaults.code, body = defaults.body } = ending;
   const bytes = typeof body === "string" ? toUtf8(body) : body;
+  if (kind === "request") {
+    /** @type {[string, string][]} */
+    const pairs = Object.entries(headers).map(([name, value]) => [name.toLowerCase(), value]);
+    return { status, code, body: bytes, response: { headers: pairs, isCut } };
+  }
   if (isWebhook) return { status, code, body: bytes.slice(0, RESPONSE_BYTES_MAX) };
   if (bytes.length <= PAYLOAD_BYTES_MAX) return { status, code, body: bytes };
   return { status: "unknown", code: 0, body: toUtf8("it was applied, but its answer has more than 1 MiB") };
@@ -623,12 +641,12 @@ export class TestHost {
   }
 
   /**
-   * Ends a message or a webhook, and applies its reply. A reply that crashes or refuses stays in the outbox.
+   * Ends a message, webhook or request, and applies its reply. A reply that crashes or refuses stays in the outbox.
    * @param {bigint} id
    * @param {Ending | Refusal<any>} [ending]
    */
   settle(id, ending = {}) {
-    const entry = this.#waiting(id, ["message", "webhook"]);
+    const entry = this.#waiting(id, ["message", "webhook", "request"]);
     this.#state.outbox.settle(entry, receiptOf(entry, ending), this.#runUnattended);
   }
 

@@ -11,8 +11,10 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::{Global, Usage, duration, output};
+use super::{Global, Usage, duration, output, settings};
 use crate::client::Client;
+use crate::machine::outbox::RequestRules;
+use crate::machine::settings::Unit;
 use crate::proto::v1::{self, ChangeDestinationResponse, DestinationHeader};
 use crate::time;
 use crate::toolchain::terminal::text;
@@ -22,17 +24,18 @@ pub const SECRET_PREFIX: &str = "whsec_";
 /// The size of a generated secret.
 const SECRET_BYTES: usize = 32;
 
-/// Set, list and remove the addresses to which machines may post webhooks
+/// Set, list and remove the addresses to which machines may send webhooks and requests
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Only for administrators.\n\nExamples:\n  \
         statehouse destination set payments https://pay.example.com/charges --machine orders\n  \
         statehouse destination list")]
+#[expect(clippy::large_enum_variant, reason = "a process parses one command")]
 pub enum DestinationCommand {
     Set(SetDestination),
     /// List the destinations, without their secrets, paths and header values
     #[command(after_help = "Examples:\n  statehouse destination list")]
     List,
-    /// Remove a destination; its webhooks end at their next attempt
+    /// Remove a destination; its webhooks and requests end at their next attempt
     #[command(after_help = "Examples:\n  statehouse destination remove payments")]
     Remove {
         /// Name of the destination
@@ -58,8 +61,10 @@ pub enum DestinationCommand {
 
 /// Add a destination, or replace the one with this name
 #[derive(Debug, Args)]
-#[command(after_help = "Without --secret-file, a new destination gets a random secret, which is printed \
-        once, and an existing one keeps its secret. All else is replaced.\n\nExamples:\n  \
+#[command(after_help = "Without --secret-file, an existing destination keeps its secret. A new one gets a \
+        random secret, which is printed once, or none with --allow. All else is replaced.\n\nExamples:\n  \
+        statehouse destination set billing https://api.example.com/v1 --machine orders \\\n    \
+        --headers-file billing.headers --allow 'POST /charges' --allow 'DELETE /subscriptions/*'\n  \
         statehouse destination set payments https://pay.example.com/charges --machine orders\n  \
         statehouse destination set mail https://mail.example.com/send --machine 'shop-*' \\\n    \
         --headers-file mail.headers --secret-file mail.secret --timeout 10s")]
@@ -80,6 +85,21 @@ pub struct SetDestination {
     /// Read the secret that signs requests from this file: `whsec_` and the base64 of 24 to 64 bytes
     #[arg(long, value_name = "FILE|-")]
     secret_file: Option<PathBuf>,
+    /// Sign nothing, and remove the present secret
+    #[arg(long, conflicts_with = "secret_file")]
+    no_secret: bool,
+    /// Allow requests with this method and path below the URL; `*` is any segment, a final `**` any number
+    #[arg(long, value_name = "METHOD /PATH")]
+    allow: Vec<String>,
+    /// A header that requests may set, besides accept, content-type and idempotency-key
+    #[arg(long, value_name = "NAME", requires = "allow")]
+    allow_header: Vec<String>,
+    /// Cut responses to requests at this size instead of 64KiB, at most 1MiB
+    #[arg(long, value_name = "BYTES", requires = "allow", value_parser = response_bytes)]
+    response_bytes: Option<u64>,
+    /// Try requests again after these statuses, instead of 408, 425, 429 and 500 to 599
+    #[arg(long, value_name = "STATUS,...", requires = "allow", value_delimiter = ',')]
+    retry: Vec<u32>,
     /// Time limit of one attempt, 100ms to 5m
     #[arg(long = "timeout", value_name = "TIME", default_value = "30s", value_parser = duration::timeout)]
     attempt_timeout: Duration,
@@ -95,7 +115,7 @@ impl DestinationCommand {
         let client = global.client()?;
         match self {
             DestinationCommand::Set(command) => command.run(global, client).await,
-            DestinationCommand::List => list(global, &client.destinations().await?),
+            DestinationCommand::List => list(global, &client.destinations_with_rules().await?),
             DestinationCommand::Remove { name } => {
                 print(global, &client.remove_destination(&name).await?, None)
             }
@@ -111,21 +131,30 @@ impl DestinationCommand {
 
 impl SetDestination {
     async fn run(self, global: &Global, client: Client) -> anyhow::Result<()> {
-        let (headers, secret) = (self.headers()?, secret(self.secret_file.as_deref())?);
-        let is_generated = self.secret_file.is_none();
+        let (headers, keep_secrets) = (self.headers()?, self.secret_file.is_none() && !self.no_secret);
+        let is_generated = keep_secrets && self.allow.is_empty();
+        let has_secret = is_generated || self.secret_file.is_some();
+        let secret = if has_secret { secret(self.secret_file.as_deref())? } else { Bytes::new() };
+        let rules = (!self.allow.is_empty()).then_some(RequestRules {
+            allow: self.allow,
+            allow_headers: self.allow_header,
+            response_bytes: self.response_bytes.unwrap_or(0),
+            retry: self.retry,
+        });
         let request = v1::SetDestinationRequest {
             name: self.name,
             url: self.url,
             machines: self.machine,
             headers,
             secret: secret.clone(),
-            keep_secrets: is_generated,
+            keep_secrets,
             timeout_ms: self.attempt_timeout.as_millis() as u64,
         };
-        let changed = client.with_timeout(self.timeout).set_destination(request).await?;
+        let changed = client.with_timeout(self.timeout).set_destination(request, rules).await?;
         if is_generated && !changed.created && !global.json {
             output::notice(
-                "The destination keeps its secret. For a new one, run `statehouse destination rotate`.",
+                "The destination keeps its secret, if any. For a new one, run `statehouse destination \
+                 rotate`.",
             );
         }
         print(global, &changed, (is_generated && changed.created).then_some(secret))
@@ -145,6 +174,12 @@ impl SetDestination {
         }
         Ok(headers)
     }
+}
+
+/// Parses the limit on responses.
+pub fn response_bytes(text: &str) -> Result<u64, String> {
+    let bytes = settings::read(Unit::Bytes, text).filter(|bytes| *bytes > 0);
+    bytes.ok_or_else(|| format!("{text:?} is not a size: write it as 256KiB"))
 }
 
 fn header(line: &str, place: &str) -> Result<DestinationHeader, Usage> {
@@ -210,21 +245,30 @@ fn print(global: &Global, changed: &ChangeDestinationResponse, secret: Option<By
     Ok(())
 }
 
-fn list(global: &Global, destinations: &[v1::Destination]) -> anyhow::Result<()> {
+type ListedDestination = (Option<RequestRules>, v1::Destination);
+
+fn list(global: &Global, destinations: &[ListedDestination]) -> anyhow::Result<()> {
     if global.json {
-        let object = |destination: &v1::Destination| {
-            json!({
+        let object = |(rules, destination): &ListedDestination| {
+            let mut object = json!({
                 "name": destination.name,
                 "origin": destination.origin,
                 "machines": destination.machines,
                 "headers": destination.header_names,
                 "secrets": destination.secrets,
                 "timeout_ms": destination.timeout_ms,
-            })
+            });
+            if let Some(rules) = rules {
+                object["allow"] = json!(rules.allow);
+                object["allow_headers"] = json!(rules.allow_headers);
+                object["response_bytes"] = json!(rules.response_bytes_max());
+                object["retry"] = json!(rules.retry);
+            }
+            object
         };
         return Ok(output::json(&destinations.iter().map(object).collect::<Value>())?);
     }
-    let row = |destination: &v1::Destination| {
+    let row = |(rules, destination): &ListedDestination| {
         vec![
             destination.name.clone(),
             destination.origin.clone(),
@@ -232,7 +276,12 @@ fn list(global: &Global, destinations: &[v1::Destination]) -> anyhow::Result<()>
             duration::shown(destination.timeout_ms),
             destination.secrets.to_string(),
             destination.header_names.join(","),
+            rules.as_ref().map(|rules| rules.allow.join(", ")).unwrap_or_default(),
         ]
     };
-    output::table_of(&["NAME", "ORIGIN", "MACHINES", "TIMEOUT", "SECRETS", "HEADERS"], destinations, row)
+    output::table_of(
+        &["NAME", "ORIGIN", "MACHINES", "TIMEOUT", "SECRETS", "HEADERS", "ALLOW"],
+        destinations,
+        row,
+    )
 }

@@ -169,6 +169,9 @@ impl ClusterVersion {
     /// From this one on, a cluster can have hooks, schedules, sites and reserved functions.
     #[doc(hidden)]
     pub const BINDINGS: ClusterVersion = ClusterVersion(10);
+    /// From this one on, machines can send requests, and a destination can allow them and lack a secret.
+    #[doc(hidden)]
+    pub const REQUESTS: ClusterVersion = ClusterVersion(10);
     /// From this one on, nodes exchange their clocks and the speed of their disks, and a machine's time can
     /// be moved.
     #[doc(hidden)]

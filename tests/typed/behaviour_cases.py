@@ -5,8 +5,11 @@ Each language's folder `behaviour` plays the same files in its test host.
 
 import json
 import re
+import threading
+import time
 import urllib.error
 import urllib.request
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 from cluster import STATEHOUSE, TIMEOUT_S, Node, cluster, run
@@ -55,7 +58,34 @@ def play(node: Node, language: str, component: Path) -> int:
             is_right = expected.removeprefix("crashed").strip() in found if has_crashed else found == expected
             assert is_right, f"{language}, {title}: {step} gave {found}, not {expected}"
     assert played > 0
+    check_request(node, f"{language}-requests", module)
     return played
+
+
+class Mirror(BaseHTTPRequestHandler):
+    """Responds with the parts of the request."""
+
+    def do_POST(self) -> None:
+        body = self.rfile.read(int(self.headers["content-length"])).decode()
+        self.send_response_only(201)
+        self.send_header("ETag", self.headers["idempotency-key"])
+        self.end_headers()
+        self.wfile.write(f"{self.path} {self.headers['content-type']} {body}".encode())
+
+
+def check_request(node: Node, machine: str, module: str) -> None:
+    """Each library sends the same bytes, and reads the response."""
+    node.run("machine", "create", machine, "--module", module)
+    base, deadline = f"{node.url}/v1/machines/{machine}/-", time.monotonic() + TIMEOUT_S
+    with HTTPServer(("127.0.0.1", 0), Mirror) as server:
+        threading.Thread(target=server.handle_request, daemon=True).start()
+        url = f"http://127.0.0.1:{server.server_port}/v1"
+        node.run("destination", "set", "billing", url, "--machine", machine, "--allow", "POST /charges/*")
+        assert send(f"{base}/apply", '{"charge":{"id":"é &*~","ms":"600000"}}') == '"1"'
+        while not (notes := json.loads(send(f"{base}/query", '{"noted":{}}'))) and time.monotonic() < deadline:
+            time.sleep(0.05)
+    sent = "/v1/charges/ID?for=ID application/x-www-form-urlencoded note=ID&cents=5".replace("ID", "%C3%A9%20%26%2A~")
+    assert notes == [f"answered|201|k||{sent}"], f"{machine}: {notes}"
 
 
 def script_lines(step: str, expected: str) -> list[str]:
@@ -66,7 +96,7 @@ def script_lines(step: str, expected: str) -> list[str]:
 
 def result_of(step: str, output: str) -> str | None:
     """Returns None if the script has checked all there is, which is whether the step fails."""
-    if step.startswith(("advance", "renew", "revoke", "user")):
+    if step.startswith(("advance", "renew", "revoke", "user", "settle")):
         return None
     found = json.loads(output)
     if step == "outbox":

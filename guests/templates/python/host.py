@@ -116,12 +116,37 @@ class Webhook:
 
 
 @dataclass
+class Request:
+    method: str
+    path: list[str]
+    query: list[tuple[str, str]]
+    headers: list[tuple[str, str]]
+    body: bytes
+    deadline_ms: int
+
+
+@dataclass
+class Response:
+    headers: list[tuple[str, str]]
+    is_cut: bool
+
+
+@dataclass
+class SentRequest:
+    destination: str
+    request: Request
+    reply: bytes
+    is_cancelled: bool = False
+
+
+@dataclass
 class Origin:
     """The source of the current command. A test sets a field to act as a timer, another machine or a reply."""
 
     timer: int | None = None
     sender: str | None = None
     outcome: Outcome | None = None
+    response: Response | None = None
 
 
 # What the machine has done, and what is left of its snapshot.
@@ -130,7 +155,7 @@ attached: dict[int, list[bytes]] = {}
 store: dict[bytes, bytes] = {}
 stream = bytearray()
 # The timers, messages and webhooks, by id. Nothing fires or is delivered by itself.
-outbox: dict[int, Timer | Message | Webhook] = {}
+outbox: dict[int, Timer | Message | Webhook | SentRequest] = {}
 last_entry = 0
 origin = Origin()
 
@@ -151,7 +176,7 @@ def read(limit: int) -> bytes:
     return chunk
 
 
-def enqueue(entry: Timer | Message | Webhook) -> int:
+def enqueue(entry: Timer | Message | Webhook | SentRequest) -> int:
     global last_entry
     last_entry += 1
     outbox[last_entry] = entry
@@ -159,7 +184,11 @@ def enqueue(entry: Timer | Message | Webhook) -> int:
 
 
 def cancel(timer: int) -> bool:
-    is_timer = isinstance(outbox.get(timer), Timer)
+    entry = outbox.get(timer)
+    if isinstance(entry, SentRequest) and not entry.is_cancelled:
+        outbox[timer] = SentRequest(entry.destination, entry.request, entry.reply, is_cancelled=True)
+        return True
+    is_timer = isinstance(entry, Timer)
     if is_timer:
         del outbox[timer]
     return is_timer
@@ -261,6 +290,13 @@ imports = module(
         current_timer=lambda: origin.timer,
         current_sender=lambda: origin.sender,
         current_outcome=lambda: origin.outcome,
+    ),
+    requests=types.SimpleNamespace(
+        Failure=Failure,
+        Request=Request,
+        Response=Response,
+        start=lambda destination, request, reply: enqueue(SentRequest(destination, request, reply)),
+        current_response=lambda: origin.response,
     ),
     store=types.SimpleNamespace(get=store.get, set=store.__setitem__),
     snapshot_stream=types.SimpleNamespace(write=stream.extend, read=read),

@@ -53,6 +53,20 @@ declare module "statehouse:machine/messages@0.1.0" {
   export function currentOutcome(): Outcome | undefined;
 }
 
+/** HTTP requests below a destination. `start` throws as `messages.post` does. */
+declare module "statehouse:machine/requests@0.1.0" {
+  export interface Request {
+    method: string;
+    path: string[];
+    query: [string, string][];
+    headers: [string, string][];
+    body: Uint8Array;
+    deadlineMs: bigint;
+  }
+  export function start(destination: string, request: Request, reply: Uint8Array): bigint;
+  export function currentResponse(): { headers: [string, string][]; isCut: boolean } | undefined;
+}
+
 /** Of stored machines. */
 declare module "statehouse:machine/store@0.1.0" {
   export interface Pair {

@@ -43,6 +43,7 @@ const (
 	// not retried.
 	StatusRefused
 	// StatusFailed means that the command was not applied, because it crashed or exceeded a limit of the receiver.
+	// For a request, it means that no attempt has arrived.
 	StatusFailed
 	// StatusUnknownReceiver means that no machine or destination has the name.
 	StatusUnknownReceiver
@@ -121,6 +122,7 @@ func (c *Context) schedule(call *LocalCall, atMs, intervalMs uint64) (EntryID, e
 }
 
 // Cancel deletes a timer, and reports whether there was one. There is none after it has fired.
+// With the id of a request, it ends the attempts; the reply still runs.
 func (c *Context) Cancel(timer EntryID) bool {
 	existed := c.messages().Cancel(timer)
 	c.journal.noteFinal(existed, "cancelled a timer")
@@ -138,13 +140,18 @@ func (c *Context) Send(machine string, call RemoteCall, reply *LocalCall) (Entry
 // Post posts a value to a destination, at least once, in the JSON of package wit. The reply is as for [Context.Send].
 // It panics if the value has no such JSON, or if tags of encoding/json ask for other fields.
 func (c *Context) Post(destination string, value any, reply *LocalCall) (EntryID, error) {
+	return c.PostRaw(destination, outgoingJSON(value, "PostRaw"), reply)
+}
+
+// outgoingJSON encodes a value for another service. raw names the way to send other bytes.
+func outgoingJSON(value any, raw string) []byte {
 	body := must(wit.Marshal(value))
 	if value != nil {
 		if err := wit.CheckJSONTags(reflect.TypeOf(value), true); err != nil {
-			panic(err.Error() + "; or use json.Marshal and PostRaw")
+			panic(err.Error() + "; or use json.Marshal and " + raw)
 		}
 	}
-	return c.PostRaw(destination, body, reply)
+	return body
 }
 
 // PostRaw is like [Context.Post], with exactly this body.

@@ -47,6 +47,7 @@ from .values import (
     formerly,
     wit_name,
 )
+from .web import Response
 
 __all__ = [
     "F32",
@@ -78,6 +79,7 @@ __all__ = [
     "Refusal",
     "Remote",
     "RemoteCall",
+    "Response",
     "Result",
     "RowError",
     "Status",

@@ -17,6 +17,7 @@ from .copies import Undo, copies
 from .fast.source import Source
 from .outbox import Messages, Outcome
 from .values import Refusal
+from .web import Request, Response
 
 UNDO_BYTES_MAX: Final = 8 << 20
 """Half of the bytes that an input may write."""
@@ -307,6 +308,14 @@ class _Transaction:
         webhook = self._host.messages().post(destination, body, reply)
         self._forbid_undo(f"posted to `{destination}`")
         return webhook
+
+    def request(self, destination: str, request: Request, reply: bytes) -> int:
+        sent = self._host.messages().request(destination, request, reply)
+        self._forbid_undo(f"sent a request to `{destination}`")
+        return sent
+
+    def current_response(self) -> Response | None:
+        return self._host.messages().current_response()
 
     def current_timer(self) -> int | None:
         return self._host.messages().current_timer()

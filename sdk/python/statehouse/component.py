@@ -18,6 +18,7 @@ from .machine import DESCRIBE, Machine
 from .outbox import BadNameError, Messages, OutboxFullError, Outcome, Status, TooFarError, TooLargeError
 from .refusals import RefusedError
 from .values import DeclarationError
+from .web import Request, Response
 
 _results = importlib.import_module("componentize_py_types")
 _Err = _results.Err
@@ -33,6 +34,17 @@ _NO_MESSAGES = (
 )
 # The same holds for this one, which needs cluster version 9.
 _PROFILE = "wit_world.imports.profile"
+# And for this one, which needs cluster version 10.
+_REQUESTS = "wit_world.imports.requests"
+
+
+def _requests() -> ModuleType:
+    if bindings := sys.modules.get(_REQUESTS):
+        return bindings
+    raise RuntimeError(
+        f"the component was built without requests: add the comment `# Uses {_REQUESTS}.` to "
+        "machine.py, and check that wit/machine.wit has the interface `requests`"
+    )
 
 
 def _without_profile() -> NoReturn:
@@ -57,7 +69,7 @@ def _lease_function(wrapped: Callable[..., Any]) -> Callable[..., Any]:
 
 
 class _NodeMessages:
-    """The node's interface `messages`, with the library's errors and outcomes."""
+    """The node's interfaces `messages` and `requests`, with the library's errors and outcomes."""
 
     def __init__(self, bindings: ModuleType) -> None:
         self.cancel = inspect.unwrap(bindings.cancel)
@@ -83,6 +95,22 @@ class _NodeMessages:
 
     def post(self, destination: str, body: bytes, reply: bytes | None) -> int:
         return self._deliver(self._post, destination, body, reply)
+
+    def request(self, destination: str, request: Request, reply: bytes) -> int:
+        try:
+            sent: int = _requests().start(destination, request, reply)
+        except _Err as error:
+            failure = self._failure(error.value.value)
+            if failure is self._failure.BAD_NAME:
+                raise BadNameError(destination) from None
+            if failure is self._failure.TOO_FAR:
+                raise TooFarError(0, request.deadline_ms) from None
+            raise self._size_error(failure, max(len(request.body), len(reply))) from None
+        return sent
+
+    def current_response(self) -> Response | None:
+        found = _requests().current_response()
+        return None if found is None else Response(dict(found.headers), found.is_cut)
 
     def current_outcome(self) -> Outcome | None:
         found = self._current_outcome()

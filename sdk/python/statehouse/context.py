@@ -11,6 +11,7 @@ from .everyday import BY_CLASS_NAME
 from .hints import codec_of
 from .outbox import Call, Messages, Outcome, RemoteCall
 from .values import Event, Variant
+from .web import FORM_TYPE, Pairs, Request, Response, encode_form, pairs_of, text_of
 
 if TYPE_CHECKING:
     from .table import Table
@@ -128,8 +129,13 @@ class Context:
 
     @property
     def outcome(self) -> Outcome | None:
-        """In a reply, the outcome of its message or webhook."""
+        """In a reply, the outcome of its message, webhook or request."""
         return imports().messages().current_outcome()
+
+    @property
+    def response(self) -> Response | None:
+        """In the reply of a request, the response's headers, and whether it was cut."""
+        return imports().messages().current_response()
 
     def emit(self, event: Event, key: str | None = None) -> None:
         """Sends an event to watchers, which select by key. A missing or empty key is the case's name."""
@@ -183,7 +189,7 @@ class Context:
         return _schedule(call, self.time_ms + interval_ms, interval_ms)
 
     def cancel(self, timer: int) -> bool:
-        """Deletes a timer. Returns `False` if there is none, for example because it has fired."""
+        """Deletes a timer, or ends a request, whose reply still runs. Returns `False` if none waits."""
         return imports().messages().cancel(_U64.check(timer))
 
     def send(self, machine: str, call: RemoteCall, reply: Call | None = None) -> int:
@@ -209,6 +215,46 @@ class Context:
             raise TypeError(f"post_raw takes bytes or str, not {body!r:.60}: use `post` for JSON")
         data = body.encode() if isinstance(body, str) else bytes(body)
         return imports().messages().post(STRING.check(destination), data, _reply(reply))
+
+    def request(
+        self,
+        destination: str,
+        method: str,
+        path: list[str] | list[str | int] | tuple[str | int, ...] = (),
+        *,
+        reply: Call,
+        query: Pairs = (),
+        headers: Pairs = (),
+        json: object = None,
+        form: Pairs | None = None,
+        body: bytes | str | None = None,
+        deadline: float | timedelta = 60,
+    ) -> int:
+        """Sends an HTTP request below a destination, and returns its id. Raises `OutboxError`.
+
+        It is repeated until it gets a final response, for at most `deadline` seconds. Then this machine
+        receives `reply`. `path` has the segments, and `json` is encoded as by `post`.
+        """
+        if not isinstance(path, list | tuple):
+            raise TypeError(f"a path is a list of segments, as in ['items', id], not {path!r:.60}")
+        fields = pairs_of(headers)
+        if form is not None and all(name.lower() != "content-type" for name, _ in fields):
+            fields.append(("content-type", FORM_TYPE))
+        segments, data = [text_of(segment) for segment in path], _body(json, form, body)
+        request = Request(text_of(method), segments, pairs_of(query), fields, data, milliseconds(deadline))
+        return imports().messages().request(STRING.check(destination), request, _command(reply))
+
+
+def _body(value: object, form: Pairs | None, body: bytes | str | None) -> bytes:
+    if sum(given is not None for given in (value, form, body)) > 1:
+        raise TypeError("a request takes only one of `json`, `form` and `body`")
+    if value is not None:
+        return _json(value).encode()
+    if body is None:
+        return encode_form(form or ()).encode()
+    if not isinstance(body, bytes | str):
+        raise TypeError(f"a body is bytes or str, not {body!r:.60}: use `json`")
+    return body.encode() if isinstance(body, str) else bytes(body)
 
 
 def _command(call: Call) -> bytes:

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from .values import PicklableError
+from .web import Request, Response
 
 
 class OutboxError(PicklableError):
@@ -71,7 +72,7 @@ class Status(enum.Enum):
     REFUSED = 1
     """The receiver refused the command, or the destination responded with a status that is not retried."""
     FAILED = 2
-    """The command was not applied, because it crashed or exceeded a limit of the receiver."""
+    """The command was not applied, because it crashed or exceeded a limit; or the request never arrived."""
     UNKNOWN_RECEIVER = 3
     """No machine or destination has the name."""
     DENIED = 4
@@ -103,7 +104,7 @@ class Outcome:
 
 
 class Messages(Protocol):
-    """The interface `messages` of `wit/machine.wit`. Its failures are raised as `OutboxError`."""
+    """The interfaces `messages` and `requests` of `wit/machine.wit`. Their failures raise `OutboxError`."""
 
     def schedule(self, command: bytes, at_ms: int, interval_ms: int, /) -> int: ...
     def cancel(self, timer: int, /) -> bool: ...
@@ -112,3 +113,5 @@ class Messages(Protocol):
     def current_timer(self) -> int | None: ...
     def current_sender(self) -> str | None: ...
     def current_outcome(self) -> Outcome | None: ...
+    def request(self, destination: str, request: Request, reply: bytes, /) -> int: ...
+    def current_response(self) -> Response | None: ...

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from .outbox import Outcome, Status
+from .web import Response
 
 FORMAT = 1
 RANDOM_HINT = (
@@ -69,6 +70,7 @@ class Input:
         self.sender: str | None = origin.get("machine")
         self.timer = int(origin["timer"]) if "timer" in origin else None
         self.outcome = _outcome(origin["reply"]) if "reply" in origin else None
+        self.response = _response(origin.get("reply", {}).get("response"))
 
         kinds = [kind for kind in ("command", "lease_ended", "created", "upgraded") if kind in line]
         if len(kinds) != 1:
@@ -97,6 +99,10 @@ def _ending(outcome: Any) -> Ending:
 def _outcome(reply: Any) -> Outcome:
     status = Status[reply["status"].upper().replace("-", "_")]
     return Outcome(int(reply["id"]), status, int(reply["code"]), _bytes(reply["body"]))
+
+
+def _response(found: Any) -> Response | None:
+    return Response(dict(found["headers"]), found["is_cut"]) if found else None
 
 
 def _bytes(found: Any) -> bytes:

@@ -30,6 +30,7 @@ from .refusals import INDEX_NOT_READY, TYPED_ERROR, IndexNotReadyError, RefusedE
 from .replay import RANDOM_HINT, Ending, Input, Recording, ReplayError, read_recording
 from .table import Table
 from .values import Event
+from .web import Request, Response
 
 __all__ = [
     "CrashError",
@@ -98,14 +99,14 @@ class Entry:
     """A timer, message, webhook or reply in the outbox."""
 
     id: int
-    kind: Literal["timer", "message", "webhook", "reply"]
+    kind: Literal["timer", "message", "webhook", "request", "reply"]
     payload: bytes
     """The command, or the body of a webhook."""
     target: str = ""
     """The receiver or the destination."""
     reply: bytes | None = None
     due_ms: int = 0
-    """The time of the next attempt; for a failed entry, the time of its failure."""
+    """The time of the next attempt; for a failed entry, of its failure; for a request, of its deadline."""
     interval_ms: int = 0
     start_ms: int = 0
     """The time that the machine gave for a timer. Its ticks count from here."""
@@ -118,6 +119,10 @@ class Entry:
     outcome: Outcome | None = None
     """The outcome that a reply carries."""
     created_ms: int = field(default=0, compare=False)
+    request: Request | None = None
+    is_cancelled: bool = False
+    response: Response | None = None
+    """The response that the reply of a request carries."""
 
     @property
     def size(self) -> int:
@@ -136,6 +141,7 @@ class _Origin:
     outcome: Outcome | None = None
     roles: tuple[str, ...] = ()
     claims: str = "{}"
+    response: Response | None = None
 
 
 @dataclass(frozen=True)
@@ -407,6 +413,11 @@ class _Call:
     def cancel(self, timer: int) -> bool:
         self._charge_outbox_change()
         entry = self.state.outbox.get(timer)
+        if entry and entry.request and not entry.is_cancelled:
+            self._change(
+                self.state.outbox, timer, replace(entry, due_ms=self.host.time_ms, is_cancelled=True)
+            )
+            return True
         if entry is None or entry.kind != "timer":
             return False
         self._change(self.state.outbox, timer, None)
@@ -417,6 +428,15 @@ class _Call:
 
     def post(self, destination: str, body: bytes, reply: bytes | None) -> int:
         return self._deliver(Entry(0, "webhook", body, destination, reply))
+
+    def request(self, destination: str, request: Request, reply: bytes) -> int:
+        if request.deadline_ms > DELAY_MS_MAX:
+            raise TooFarError(0, request.deadline_ms)
+        due_ms = self.host.time_ms + request.deadline_ms
+        return self._deliver(Entry(0, "request", request.body, destination, reply, due_ms, request=request))
+
+    def current_response(self) -> Response | None:
+        return self.origin.response
 
     def current_timer(self) -> int | None:
         return self.origin.timer
@@ -557,7 +577,13 @@ class Host:
             "upgraded": lambda ctx: machine.upgraded(ctx, played.previous, played.data),
         }
         origin = _Origin(
-            played.user, played.sender, played.timer, played.outcome, played.roles, played.claims
+            played.user,
+            played.sender,
+            played.timer,
+            played.outcome,
+            played.roles,
+            played.claims,
+            played.response,
         )
         return self._run(machine, steps[played.kind], origin, True)
 
@@ -680,6 +706,7 @@ class Host:
 
         If the `@on_lease_end` function fails, the clock stops there and the exception is raised. A timer or
         reply that fails raises nothing: as on a node, it stays in the `outbox` with its `reason`.
+        A request that is cancelled or overdue ends as `UNKNOWN`.
         """
         until, ended = self._time_ms + milliseconds(seconds), 0
         while (due := self._next_due()) and due[0] <= until:
@@ -706,20 +733,34 @@ class Host:
         entries = [
             (entry.due_ms, True, id)
             for id, entry in self._state.outbox.items()
-            if entry.kind in ("timer", "reply") and not entry.is_failed
+            if entry.kind in ("timer", "reply", "request") and not entry.is_failed
         ]
         return min(leases + entries, default=None)
 
-    def end(self, id: int, status: Status, code: int = 0, body: bytes | str = b"") -> None:
-        """Ends a message or webhook with any outcome, and runs its reply."""
+    def end(
+        self,
+        id: int,
+        status: Status,
+        code: int = 0,
+        body: bytes | str = b"",
+        *,
+        headers: Mapping[str, str] | None = None,
+        is_cut: bool = False,
+    ) -> None:
+        """Ends a message, webhook or request with any outcome, and runs its reply."""
         sent = self._sent(id)
+        if (headers or is_cut) and not sent.request:
+            raise TypeError(f"the {sent.kind} {id} has no response: leave out `headers` and `is_cut`")
+        if is_cut and status is Status.ANSWERED:
+            raise ValueError("a cut response is never ANSWERED: use UNKNOWN")
+        lowered = {name.lower(): value for name, value in (headers or {}).items()}
+        response = Response(lowered, is_cut) if sent.request else None
         data = body.encode() if isinstance(body, str) else body
         outcome = Outcome(id, status, code, data[:RESPONSE_BYTES_MAX] if sent.kind == "webhook" else data)
         self._state.set_entry(id, None)
         if sent.reply is not None:
-            self._fire(
-                Entry(id, "reply", sent.reply, sent.target, outcome=outcome, created_ms=sent.created_ms)
-            )
+            reply = Entry(id, "reply", sent.reply, sent.target, outcome=outcome, response=response)
+            self._fire(replace(reply, created_ms=sent.created_ms))
         elif status is Status.REFUSED:
             self._state.set_entry(id, self._failed(sent, _refusal_reason(code, outcome.text)))
         elif status is not Status.ANSWERED:
@@ -737,7 +778,7 @@ class Host:
 
     def _sent(self, id: int) -> Entry:
         entry = self._state.outbox.get(id)
-        if entry is None or entry.kind not in ("message", "webhook") or entry.is_failed:
+        if entry is None or entry.kind in ("timer", "reply") or entry.is_failed:
             raise LookupError(f"no message or webhook with the id {id} is waiting: see `outbox`")
         return entry
 
@@ -747,11 +788,17 @@ class Host:
             raise TypeError(f"the {sent.kind} {id} is not a call of {remote.name}: {sent.payload!r:.60}")
 
     def _fire(self, entry: Entry) -> None:
-        """Applies a timer or reply, and keeps it if it repeats or fails."""
+        """Applies a timer or reply, and keeps it if it repeats or fails. Ends an overdue request."""
+        if entry.request:
+            why = "the request was cancelled" if entry.is_cancelled else "the deadline has passed"
+            self.end(entry.id, Status.UNKNOWN, body=why)
+            return
         # A repeating timer stays stored, so that its command can cancel it.
         if not entry.interval_ms:
             self._state.set_entry(entry.id, None)
-        origin = _Origin(outcome=entry.outcome) if entry.outcome else _Origin(timer=entry.id)
+        origin = _Origin(
+            timer=None if entry.outcome else entry.id, outcome=entry.outcome, response=entry.response
+        )
         try:
             self._apply(entry.payload, origin)
         except RefusedError as refused:

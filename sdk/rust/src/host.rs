@@ -49,7 +49,7 @@ pub trait Host {
     fn outbox(&self) -> &dyn Outbox;
 }
 
-/// The contract's interface `messages`.
+/// The contract's interface `messages`, and in tests also `requests`.
 pub trait Outbox {
     fn schedule(&self, command: &[u8], at_ms: u64, interval_ms: u64) -> Result<u64, SendFailure>;
     fn cancel(&self, timer: u64) -> bool;
@@ -58,6 +58,10 @@ pub trait Outbox {
     fn current_timer(&self) -> Option<u64>;
     fn current_sender(&self) -> Option<String>;
     fn current_outcome(&self) -> Option<Outcome>;
+    #[cfg(not(target_family = "wasm"))]
+    fn request(&self, destination: &str, request: &crate::Request, reply: &[u8]) -> Result<u64, SendFailure>;
+    #[cfg(not(target_family = "wasm"))]
+    fn current_response(&self) -> Option<crate::Response>;
 }
 
 /// The place where a table is declared. `None` if other tables may share its rows.

@@ -45,6 +45,7 @@
 //! - `machine`: the traits, with their inputs and answers
 //! - `place`: the context of an input or a query; `store`: the map; `table`: rows in a binary encoding
 //! - `messages`: timers, messages to other machines and webhooks; `profile`: the caller's roles and claims
+//! - `requests`: HTTP requests below a destination
 //! - `host`: the host's services; `testing` implements them for tests, and `component` with imports
 //! - `json`: JSON with serde; `typed`: typed machines; each needs the feature of its name
 
@@ -60,6 +61,7 @@ mod machine;
 mod messages;
 mod place;
 mod profile;
+mod requests;
 mod store;
 mod table;
 #[cfg(not(target_family = "wasm"))]
@@ -71,6 +73,7 @@ pub use self::host::{EventKind, LeaseFailure, LogLevel};
 pub use self::machine::{Answer, LeaseEnd, Refusal, Resident, Stored, Upgrade};
 pub use self::messages::{Outcome, SendFailure, Status};
 pub use self::place::{Change, View};
+pub use self::requests::{Request, Response};
 pub use self::store::{Pair, Store, after_prefix};
 pub use self::table::{Key, Rows, Table, Value};
 #[cfg(not(target_family = "wasm"))]

@@ -60,7 +60,7 @@ pub enum Status {
     /// The receiver refused the command, or the destination responded with a status that a retry would not
     /// change.
     Refused,
-    /// The command was not applied, because it crashed or exceeded a limit of the receiver.
+    /// The command was not applied, because it crashed or exceeded a limit; or the request never arrived.
     Failed,
     /// No machine or destination has this name.
     UnknownReceiver,
@@ -118,6 +118,7 @@ impl Change<'_> {
     }
 
     /// Deletes a timer. Returns false if there is none with this id, for example because it has fired.
+    /// With the id of a request, it ends the attempts; the reply still runs.
     pub fn cancel(&self, timer: u64) -> bool {
         self.outbox().cancel(timer)
     }

@@ -1,5 +1,7 @@
 //! Reads the roles, issuers and destinations of an application's file.
 
+use std::collections::BTreeMap;
+
 use statehouse_internal_client::access::{
     self, AnonymousAccess, Issuer, Right, RoleGrant, RoleRecord, StrangerLimits,
 };
@@ -12,6 +14,7 @@ use crate::cli::{Usage, client_urls, destination, duration, users};
 use crate::client::span;
 use crate::interface::Interface;
 use crate::machine::environment;
+use crate::machine::outbox::{DestinationBounds, Entry, RequestRules};
 use crate::proto::v1::{DestinationHeader, SetDestinationRequest};
 
 /// The parts of an application that only an administrator can read and change.
@@ -23,6 +26,9 @@ pub struct AccessSpec {
     pub issuers: Vec<Issuer>,
     /// Each with its place in the file.
     pub destinations: Vec<(String, SetDestinationRequest)>,
+    /// For the destinations that allow requests, by their names without an environment: the rules, and
+    /// whether the file gives a secret.
+    rules: BTreeMap<String, (RequestRules, bool)>,
     /// The places of the destinations that have no URL for development.
     pub left_out: Vec<String>,
     /// The grants of `call`, each with its place in the file.
@@ -58,7 +64,11 @@ impl AccessSpec {
             spec.issuers.push(issuer(name, &item, &spec.roles)?);
         }
         for (name, item) in root.table("destinations")? {
-            match read_destination(name, &item, machines)? {
+            let destination = read_destination(name, &item, machines)?;
+            if let Some(rules) = read_rules(&item)? {
+                spec.rules.insert(name.into(), (rules, item.get("secret").is_some()));
+            }
+            match destination {
                 Some(request) => spec.destinations.push((item.place(), request)),
                 None => spec.left_out.push(item.place()),
             }
@@ -84,6 +94,27 @@ impl AccessSpec {
         for name in names.into_iter().filter(|name| !name.is_empty()) {
             *name = environment::join(name, suffix).into_owned();
         }
+    }
+
+    /// The rules of a destination that allows requests.
+    pub fn rules_of(&self, destination: &str) -> Option<RequestRules> {
+        self.rules.get(environment::local(destination)).map(|(rules, _)| rules.clone())
+    }
+
+    /// Checks a webhook or request as a node would, as far as the file describes its destination.
+    pub fn check_request(&self, entry: &Entry) -> Result<(), String> {
+        let found = self.destinations.iter().find(|(_, it)| environment::local(&it.name) == entry.target);
+        let Some((_, destination)) = found else {
+            return entry.request.as_ref().map_or(Ok(()), |request| request.check());
+        };
+        let ruled = self.rules.get(&entry.target);
+        let bounds = DestinationBounds {
+            rules: ruled.map(|(rules, _)| rules),
+            is_signed: ruled.is_some_and(|(_, is_signed)| *is_signed),
+            url: &destination.url,
+            headers: destination.headers.iter().map(|it| (it.name.as_str(), it.value.as_str())).collect(),
+        };
+        bounds.check(entry.request.as_deref())
     }
 
     pub fn is_empty(&self) -> bool {
@@ -260,8 +291,18 @@ fn read_destination(
     item: &FileItem,
     machines: &[&str],
 ) -> Result<Option<SetDestinationRequest>, Usage> {
-    item.allow_keys(&["url", "secret", "machines", "headers", "timeout"])?;
-    let (url, secret, _) = (item.require("url")?, item.require("secret")?, item.require("machines")?);
+    item.allow_keys(&[
+        "url",
+        "secret",
+        "machines",
+        "headers",
+        "timeout",
+        "allow",
+        "allow_headers",
+        "response_bytes",
+        "retry",
+    ])?;
+    let (url, _) = (item.require("url")?, item.require("machines")?);
     let machines = item.list("machines", |machine| machine_pattern(machine, machines))?;
     if item.file.purpose == FileUse::Development && !suits_development(&url)? {
         return Ok(None);
@@ -270,7 +311,9 @@ fn read_destination(
         SetDestinationRequest { name: name.into(), machines, ..SetDestinationRequest::default() };
     if item.file.purpose != FileUse::MachinesOnly {
         request.url = url.text()?;
-        request.secret = destination::decode_secret(&secret.secret()?, &secret.place())?;
+        if let Some(secret) = item.get("secret") {
+            request.secret = destination::decode_secret(&secret.secret()?, &secret.place())?;
+        }
         for (name, value) in item.table("headers")? {
             request.headers.push(DestinationHeader { name: name.into(), value: value.text()? });
         }
@@ -278,4 +321,24 @@ fn read_destination(
         request.timeout_ms = timeout.unwrap_or_default().as_millis() as u64;
     }
     Ok(Some(request))
+}
+
+/// `None` if the destination allows no requests.
+fn read_rules(item: &FileItem) -> Result<Option<RequestRules>, Usage> {
+    let status = |text: &str| text.parse::<u32>().map_err(|_| format!("{text:?} is not an HTTP status"));
+    let response_bytes = item.optional("response_bytes", |it| it.parsed(destination::response_bytes))?;
+    let rules = RequestRules {
+        allow: item.list("allow", FileItem::text)?,
+        allow_headers: item.list("allow_headers", FileItem::text)?,
+        response_bytes: response_bytes.unwrap_or(0),
+        retry: item.list("retry", |it| it.parsed(status))?,
+    };
+    if let Some(retry) = item.get("retry").filter(|_| rules.retry.is_empty()) {
+        return Err(retry.error("list at least one status, such as 429"));
+    }
+    if rules == RequestRules::default() && item.get("allow").is_none() {
+        return Ok(None);
+    }
+    rules.check().map_err(|why| item.error(why))?;
+    Ok(Some(rules))
 }

@@ -61,7 +61,11 @@ pub async fn preview(
     if let [machine] = &plan.machines[..]
         && replayed.is_empty()
         && machine.replays_log()
-        && plan.has_component(machine, |component| validate::imports(component, "messages")).await?
+        && plan
+            .has_component(machine, |component| {
+                validate::imports(component, "messages") || validate::imports(component, "requests")
+            })
+            .await?
     {
         replayed.push(0);
     }

@@ -4,7 +4,7 @@
 //! reach its machines. Promises: a right is revoked only on request; one that has left the file stays only on
 //! request; no right stays unmentioned.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;
 use clap::ValueEnum;
@@ -22,6 +22,7 @@ use crate::cli::users::role::described;
 use crate::client::Client;
 use crate::error::Error;
 use crate::machine::environment;
+use crate::machine::outbox::RequestRules;
 use crate::proto::v1::{CompareDestinationResponse, Destination, Role, SetDestinationRequest};
 
 /// The treatment of rights that the cluster has and the file does not.
@@ -42,6 +43,8 @@ pub(super) struct AccessState {
     /// With the role in the application's environment.
     anonymous: AnonymousAccess,
     destinations: Vec<Destination>,
+    /// By the names of the destinations that allow requests.
+    rules: BTreeMap<String, RequestRules>,
     /// For each destination of the file.
     comparisons: Vec<CompareDestinationResponse>,
     /// The file's destinations that have the URL, headers and secret of one in another environment.
@@ -116,10 +119,12 @@ impl AccessState {
         };
         let mut comparisons = Vec::new();
         for (place, request) in &spec.destinations {
-            comparisons.push(match client.compare_destination(request.clone()).await {
-                Err(Error::Invalid(why)) => return Err(Usage(format!("{place}: {why}")).into()),
-                comparison => comparison?,
-            });
+            comparisons.push(
+                match client.compare_destination(request.clone(), spec.rules_of(&request.name)).await {
+                    Err(Error::Invalid(why)) => return Err(Usage(format!("{place}: {why}")).into()),
+                    comparison => comparison?,
+                },
+            );
         }
         let (mut issuers, mut anonymous) = (public.issuers, public.anonymous.unwrap_or_default());
         if let Some(suffix) = application.suffix() {
@@ -128,11 +133,16 @@ impl AccessState {
         }
         // Fetched keys change by themselves.
         issuers.iter_mut().filter(|issuer| !issuer.has_fixed_keys).for_each(|issuer| issuer.keys.clear());
-        let (has_users, destinations) = (client.who_am_i().await?.0, client.destinations().await?);
+        let (has_users, ruled) = (client.who_am_i().await?.0, client.destinations_with_rules().await?);
+        let rules = ruled.iter().filter_map(|(rules, it)| Some((it.name.clone(), rules.clone()?))).collect();
+        let destinations = Vec::from_iter(ruled.into_iter().map(|(_, it)| it));
         let mut duplicates = Vec::new();
         for ((_, wanted), _) in
             spec.destinations.iter().zip(&comparisons).filter(|(_, it)| !has_same_receiver(it))
         {
+            if is_only_read(wanted, spec.rules_of(&wanted.name)) {
+                continue;
+            }
             let duplicate = find_duplicate(client, wanted, &destinations).await?;
             duplicates.extend(duplicate.map(|other| (wanted.name.clone(), other)));
         }
@@ -143,6 +153,7 @@ impl AccessState {
             removed_issuers: public.removed,
             anonymous,
             destinations,
+            rules,
             comparisons,
             duplicates,
         }))
@@ -186,7 +197,14 @@ impl AccessState {
     /// Refuses other secrets. The cluster forgets retired ones, so it cannot tell them from new ones.
     pub fn check_secrets(&self, application: &Application, plan: &mut DeployPlan) {
         for ((_, wanted), comparison) in application.access.destinations.iter().zip(&self.comparisons) {
-            if comparison.differences.iter().any(|part| part == "secret") {
+            let differs = comparison.differences.iter().any(|part| part == "secret");
+            if differs && wanted.secret.is_empty() {
+                plan.refusals.push(format!(
+                    "the destination {} has a secret, and the file has none. List it, or remove it with \
+                     --replace-secrets",
+                    wanted.name
+                ));
+            } else if differs && self.destinations.iter().any(|it| it.name == wanted.name && it.secrets > 0) {
                 plan.refusals.push(format!(
                     "the destination {} has a different secret. If a rotation has retired yours, put the \
                      current one into its variable or file. If yours is new, add it with `statehouse \
@@ -201,7 +219,13 @@ impl AccessState {
 /// Whether a destination exists, and its receiver could not tell the requests of the compared one apart.
 fn has_same_receiver(comparison: &CompareDestinationResponse) -> bool {
     !comparison.version.is_empty()
-        && comparison.differences.iter().all(|part| part == "machines" || part == "timeout")
+        && comparison.differences.iter().all(|part| matches!(part.as_str(), "machines" | "timeout" | "rules"))
+}
+
+/// Whether machines only read from a destination, so that environments may share its service.
+fn is_only_read(destination: &SetDestinationRequest, rules: Option<RequestRules>) -> bool {
+    destination.secret.is_empty()
+        && rules.is_some_and(|it| it.allow.iter().all(|rule| rule.starts_with("GET ")))
 }
 
 /// The same destination in another environment, if it has the same receiver.
@@ -214,7 +238,7 @@ async fn find_duplicate(
         if *name != wanted.name && environment::local(name) == environment::local(&wanted.name) {
             let request =
                 SetDestinationRequest { name: name.clone(), machines: machines.clone(), ..wanted.clone() };
-            if has_same_receiver(&client.compare_destination(request).await?) {
+            if has_same_receiver(&client.compare_destination(request, None).await?) {
                 return Ok(Some(name.clone()));
             }
         }
@@ -256,14 +280,18 @@ impl AccessPlanner<'_> {
                     machines.push(machine.clone());
                 }
             }
-            let hidden =
-                differences.iter().filter(|part| *part != "machines").map(|part| format!("new {part}"));
-            let details = Vec::from_iter(hidden.chain(list_change("machines", present, &machines)));
+            let hidden = differences
+                .iter()
+                .filter(|part| *part != "machines" && *part != "rules")
+                .map(|part| format!("new {part}"));
+            let mut details = Vec::from_iter(hidden.chain(list_change("machines", present, &machines)));
+            let rules = self.plan_rules(name, &mut details, plan);
             // A rotation goes on if the file has either of its secrets.
             let keep_secrets = !version.is_empty() && !differences.iter().any(|part| part == "secret");
             if version.is_empty() || !details.is_empty() {
                 let request = SetDestinationRequest { keep_secrets, machines, ..wanted.clone() };
-                let step = plan.add(verb(found), "destination", name, DeployAction::SetDestination(request));
+                let step =
+                    plan.add(verb(found), "destination", name, DeployAction::SetDestination(request, rules));
                 step.replacing(version).details = details;
             }
         }
@@ -271,6 +299,33 @@ impl AccessPlanner<'_> {
         {
             self.plan_unlisted_destination(found, plan);
         }
+    }
+
+    /// The rules that a listed destination gets. Adds their changes to `details`.
+    fn plan_rules(
+        &self,
+        name: &str,
+        details: &mut Vec<String>,
+        plan: &mut DeployPlan,
+    ) -> Option<RequestRules> {
+        let present = self.state.rules.get(name).cloned().unwrap_or_default();
+        let mut wanted = self.application.access.rules_of(name).unwrap_or_default();
+        for (title, present, wanted) in [
+            ("allow", &present.allow, &mut wanted.allow),
+            ("allow_headers", &present.allow_headers, &mut wanted.allow_headers),
+        ] {
+            for rule in present {
+                let finding = format!("the destination {name} allows `{rule}`");
+                if !wanted.contains(rule) && !revokes(&finding, self.unlisted, plan) {
+                    wanted.push(rule.clone());
+                }
+            }
+            details.extend(list_change(title, present, wanted));
+        }
+        details
+            .extend((present.response_bytes != wanted.response_bytes).then(|| "new response_bytes".into()));
+        details.extend((present.retry != wanted.retry).then(|| "new retry".into()));
+        (!wanted.allow.is_empty()).then_some(wanted)
     }
 
     fn plan_unlisted_destination(

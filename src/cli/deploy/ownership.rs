@@ -259,7 +259,7 @@ impl<'a> Ownership<'a> {
     /// The patterns of the machines that a step opens to callers, or connects to a receiver.
     fn patterns_opened_by(&self, action: &DeployAction) -> Vec<String> {
         match action {
-            DeployAction::SetDestination(request) => request.machines.clone(),
+            DeployAction::SetDestination(request, _) => request.machines.clone(),
             DeployAction::Grant(_, grants) => grants.iter().map(|grant| grant.machine.clone()).collect(),
             DeployAction::SetIssuer(issuer, _) => {
                 let roles = self.application.access.roles.iter().filter(|it| issuer.gives(&it.name));

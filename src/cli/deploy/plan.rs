@@ -13,6 +13,7 @@ use super::site::SiteUpload;
 use crate::cli::generate::GeneratedClient;
 use crate::cli::output;
 use crate::client::Client;
+use crate::machine::outbox::RequestRules;
 use crate::machine::settings::Settings;
 use crate::proto::v1::SetDestinationRequest;
 use crate::proto::v1::change_users_request::Change;
@@ -44,7 +45,7 @@ pub struct DeployStep<'a> {
 }
 
 pub enum DeployAction<'a> {
-    SetDestination(SetDestinationRequest),
+    SetDestination(SetDestinationRequest, Option<RequestRules>),
     RemoveDestination(String),
     /// With the machine's configuration.
     Create(MachineTarget<'a>, Bytes),
@@ -69,7 +70,7 @@ impl DeployAction<'_> {
     /// Whether it replaces a value in the cluster even if that has changed since the last reading.
     pub fn can_overwrite(&self) -> bool {
         match self {
-            Self::SetDestination(_)
+            Self::SetDestination(..)
             | Self::Configure(..)
             | Self::Replicate(..)
             | Self::RemoveDestination(_)
@@ -91,7 +92,7 @@ impl DeployAction<'_> {
 
     fn part_kind(&self) -> Option<PartKind> {
         match self {
-            Self::SetDestination(_) | Self::RemoveDestination(_) => Some(PartKind::Destination),
+            Self::SetDestination(..) | Self::RemoveDestination(_) => Some(PartKind::Destination),
             Self::Create(..) | Self::Upgrade(_) | Self::Configure(..) | Self::Replicate(..) => {
                 Some(PartKind::Machine)
             }
@@ -124,7 +125,9 @@ impl DeployAction<'_> {
             Self::Replicate(name, replicas) => {
                 client.set_replicas(name, *replicas).await.map(|_| Vec::new())?
             }
-            Self::SetDestination(request) => client.set_destination(request.clone()).await?.late_nodes,
+            Self::SetDestination(request, rules) => {
+                client.set_destination(request.clone(), rules.clone()).await?.late_nodes
+            }
             Self::Grant(role, grants) => {
                 client.ensure_role(role).await?;
                 client.change_grants(role, Vec::new(), grants.clone()).await?

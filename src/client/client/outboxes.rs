@@ -2,11 +2,14 @@
 
 use super::{ANSWER_BYTES_MAX, Client, RetryPolicy, all_pages};
 use crate::error::Error;
+use crate::machine::outbox::RequestRules;
 use crate::messages::{OutboxChange, OutboxPage};
 use crate::proto::v1::destinations_client::DestinationsClient;
 use crate::proto::v1::machines_client::MachinesClient;
 use crate::proto::v1::outboxes_client::OutboxesClient;
 use crate::proto::v1::{self, ChangeDestinationResponse};
+
+type RuledDestination = (Option<RequestRules>, v1::Destination);
 
 impl Client {
     /// One machine, with its outbox and its crashes.
@@ -58,7 +61,14 @@ impl Client {
     pub async fn set_destination(
         &self,
         message: v1::SetDestinationRequest,
+        rules: Option<RequestRules>,
     ) -> Result<ChangeDestinationResponse, Error> {
+        if let Some(message) = with_rules(&message, rules) {
+            let call = |channel, message| async move {
+                DestinationsClient::new(channel).set_with_rules(message).await
+            };
+            return self.call(RetryPolicy::IfNotDone, message, call).await.map_err(explain_absence);
+        }
         let call = |channel, message| async move { DestinationsClient::new(channel).set(message).await };
         self.call(RetryPolicy::IfNotDone, message, call).await
     }
@@ -68,7 +78,14 @@ impl Client {
     pub async fn compare_destination(
         &self,
         message: v1::SetDestinationRequest,
+        rules: Option<RequestRules>,
     ) -> Result<v1::CompareDestinationResponse, Error> {
+        if let Some(message) = with_rules(&message, rules) {
+            let call = |channel, message| async move {
+                DestinationsClient::new(channel).compare_with_rules(message).await
+            };
+            return self.call(RetryPolicy::Always, message, call).await.map_err(explain_absence);
+        }
         let call = |channel, message| async move { DestinationsClient::new(channel).compare(message).await };
         self.call(RetryPolicy::Always, message, call).await
     }
@@ -89,6 +106,30 @@ impl Client {
         self.call(RetryPolicy::IfNotDone, message, call).await
     }
 
+    /// All destinations, by name, each with its rules for requests.
+    #[doc(hidden)]
+    pub async fn destinations_with_rules(&self) -> Result<Vec<RuledDestination>, Error> {
+        let read_page = |after| async move {
+            let call = |channel, message| async move {
+                DestinationsClient::new(channel).list_with_rules(message).await
+            };
+            let message = v1::ListDestinationsRequest { limit: 0, after };
+            let v1::ListWithRulesResponse { page, mut rules } =
+                self.call(RetryPolicy::Always, message, call).await?;
+            let v1::ListDestinationsResponse { destinations, more } = page.unwrap_or_default();
+            let ruled =
+                destinations.into_iter().map(|it| (rules.remove(&it.name).map(RequestRules::from), it));
+            Ok((Vec::from_iter(ruled), more))
+        };
+        match all_pages(read_page, |(_, destination): &RuledDestination| destination.name.clone()).await {
+            // A node of an earlier release has neither the method nor any rules.
+            Err(Error::Invalid(_)) => {
+                Ok(self.destinations().await?.into_iter().map(|it| (None, it)).collect())
+            }
+            listed => listed,
+        }
+    }
+
     /// All destinations, by name.
     #[doc(hidden)]
     pub async fn destinations(&self) -> Result<Vec<v1::Destination>, Error> {
@@ -99,5 +140,40 @@ impl Client {
             Ok((page.destinations, page.more))
         };
         all_pages(read_page, |destination: &v1::Destination| destination.name.clone()).await
+    }
+}
+
+/// The message for a destination that clusters before version 10 cannot have.
+fn with_rules(
+    destination: &v1::SetDestinationRequest,
+    rules: Option<RequestRules>,
+) -> Option<v1::DestinationWithRules> {
+    (rules.is_some() || destination.secret.is_empty()).then(|| v1::DestinationWithRules {
+        destination: Some(destination.clone()),
+        rules: rules.map(Into::into),
+    })
+}
+
+fn explain_absence(error: Error) -> Error {
+    match error {
+        Error::Invalid(why) if why.ends_with("does not know this call") => Error::FailedPrecondition(
+            "destinations that allow requests or have no secret need cluster version 10: upgrade all nodes"
+                .into(),
+        ),
+        error => error,
+    }
+}
+
+#[doc(hidden)]
+impl From<RequestRules> for v1::RequestRules {
+    fn from(RequestRules { allow, allow_headers, response_bytes, retry }: RequestRules) -> Self {
+        Self { allow, allow_headers, response_bytes, retry }
+    }
+}
+
+#[doc(hidden)]
+impl From<v1::RequestRules> for RequestRules {
+    fn from(v1::RequestRules { allow, allow_headers, response_bytes, retry }: v1::RequestRules) -> Self {
+        Self { allow, allow_headers, response_bytes, retry }
     }
 }

@@ -102,7 +102,7 @@ pub struct OutboxEntry {
     /// Its id, which is unique within the machine.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// `timer`, `message`, `webhook` or `reply`.
+    /// `timer`, `message`, `webhook`, `request` or `reply`.
     #[prost(string, tag = "2")]
     pub kind: String,
     /// The receiver or the destination; empty for a timer.

@@ -87,20 +87,26 @@ impl Host {
         Ok(done)
     }
 
-    /// The timer or reply that is due first, unless that is after `until_ms`.
+    /// The timer or reply that is due first, unless that is after `until_ms`. A request counts as due at its
+    /// deadline.
     pub(super) fn next_timer(&self, until_ms: u64) -> Result<Option<Entry>, Fault> {
         if outbox::summary(&*self.view())?.is_none_or(|summary| summary.is_paused) {
             return Ok(None);
         }
-        match outbox::due(&*self.view(), &Lane::Timers, (0, until_ms), 1)?.first() {
-            Some(due) => outbox::find(&*self.view(), due.id),
+        let first = |lane| outbox::due(&*self.view(), &lane, (0, until_ms), 1);
+        let firsts = [first(Lane::Timers)?, first(Lane::Deadlines)?].concat();
+        match firsts.iter().map(|due| (due.due_ms, due.id)).min() {
+            Some((due_ms, id)) => Ok(outbox::find(&*self.view(), id)?.map(|entry| Entry { due_ms, ..entry })),
             None => Ok(None),
         }
     }
 
-    /// Fires a timer or reply that is due.
+    /// Fires a timer or reply that is due. An overdue request ends as `unknown`, the hardest case.
     #[doc(hidden)]
     pub fn fire(&mut self, entry: &Entry) -> Result<(Attempt, Done), Error> {
+        if let Some(request) = &entry.request {
+            return self.settle(Receipt::new(entry.id, Status::Unknown, request.ending()));
+        }
         self.attempt(entry.id, entry.kind(), Step::Fire(Ids { ids: vec![entry.id] }))
     }
 

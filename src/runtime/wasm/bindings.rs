@@ -108,6 +108,28 @@ pub(super) struct WitOutcome {
     pub body: Vec<u8>,
 }
 
+/// `requests.request`.
+#[derive(ComponentType, Lift)]
+#[component(record)]
+pub(super) struct WitRequest {
+    pub method: String,
+    pub path: Vec<String>,
+    pub query: Vec<(String, String)>,
+    pub headers: Vec<(String, String)>,
+    pub body: Vec<u8>,
+    #[component(name = "deadline-ms")]
+    pub deadline_ms: u64,
+}
+
+/// `requests.response`.
+#[derive(ComponentType, Lower)]
+#[component(record)]
+pub(super) struct WitResponse {
+    pub headers: Vec<(String, String)>,
+    #[component(name = "is-cut")]
+    pub is_cut: bool,
+}
+
 /// `log.level`.
 #[derive(Clone, Copy, ComponentType, Lift)]
 #[component(enum)]

@@ -7,13 +7,16 @@
 use wasmtime::Result;
 use wasmtime::component::{Linker, WasmList};
 
-use super::bindings::{Level, Pair, WitEventKind, WitLeaseFailure, WitOutcome, WitSendFailure, WitStatus};
+use super::bindings::{
+    Level, Pair, WitEventKind, WitLeaseFailure, WitOutcome, WitRequest, WitResponse, WitSendFailure,
+    WitStatus,
+};
 use super::limits::{BYTE_FUEL, ITEM_FUEL};
 use super::store_data::{Caller, Data, charge, charge_call};
 use crate::id::ClusterVersion;
 use crate::machine::call::{CallError, CallState, LeaseFailure, LogLevel};
 use crate::machine::event::EventKind;
-use crate::machine::outbox::{Kind, Origin, Receipt, SendFailure, Status};
+use crate::machine::outbox::{Field, HttpRequest, Kind, Origin, Receipt, SendFailure, Status};
 use crate::machine::principal::Principal;
 use crate::machine::view::Direction;
 
@@ -44,6 +47,11 @@ pub const OPTIONAL_IMPORTS: &[OptionalImport] = &[
         since: ClusterVersion::MESSAGES,
     },
     OptionalImport { name: "profile", functions: &["roles", "claims"], since: ClusterVersion::END_USERS },
+    OptionalImport {
+        name: "requests",
+        functions: &["start", "current-response"],
+        since: ClusterVersion::REQUESTS,
+    },
 ];
 
 /// Links the imports that both worlds have.
@@ -53,6 +61,7 @@ pub fn link_host(linker: &mut Linker<Data>) -> Result<()> {
     link_profile(linker)?;
     link_leases(linker)?;
     link_messages(linker)?;
+    link_requests(linker)?;
     link_log(linker)
 }
 
@@ -256,6 +265,31 @@ fn link_messages(linker: &mut Linker<Data>) -> Result<()> {
         };
         charge_call(&mut caller, outcome.as_ref().map_or(0, |outcome| outcome.body.len()))?;
         Ok((outcome,))
+    })
+}
+
+fn link_requests(linker: &mut Linker<Data>) -> Result<()> {
+    let mut requests = linker.instance("statehouse:machine/requests@0.1.0")?;
+    type Start = (String, WitRequest, Vec<u8>);
+    requests.func_wrap("start", |mut caller: Caller, (target, request, reply): Start| {
+        let WitRequest { method, path, query, headers, body, deadline_ms } = request;
+        charge(&mut caller, (path.len() + query.len() + headers.len()) as u64 * ITEM_FUEL)?;
+        let (query, headers) = (Field::list(query), Field::list(headers));
+        let request = HttpRequest { method, path, query, headers, deadline_ms, ..HttpRequest::default() };
+        let bytes = target.len() + request.bytes() + body.len() + reply.len();
+        let sent = call(&mut caller, bytes, |state| {
+            state.start_request(target, request, body.into(), reply.into())
+        })?;
+        Ok((sent.map_err(WitSendFailure::from),))
+    })?;
+    requests.func_wrap("current-response", |mut caller: Caller, ()| {
+        let response = match caller.data_mut().call_state()?.origin() {
+            Origin::Reply(receipt) => receipt.response.clone(),
+            _ => None,
+        };
+        charge_call(&mut caller, response.as_ref().map_or(0, |it| it.bytes()))?;
+        charge(&mut caller, response.as_ref().map_or(0, |it| it.headers.len()) as u64 * ITEM_FUEL)?;
+        Ok((response.map(|it| WitResponse { headers: Field::pairs(&it.headers), is_cut: it.is_cut }),))
     })
 }
 

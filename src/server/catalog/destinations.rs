@@ -11,6 +11,7 @@ use super::record::RefusalCode;
 use super::store::{ChangeError, Store, refuse};
 use crate::id::ClusterVersion;
 use crate::machine::environment;
+use crate::machine::outbox::{DestinationBounds, RequestRules};
 
 /// The most destinations of a cluster.
 const DESTINATIONS_MAX: usize = 1_000;
@@ -24,7 +25,7 @@ pub struct Destination {
     pub name: String,
     #[prost(string, tag = "2")]
     pub url: String,
-    /// The keys that sign each request: one, or two while the receiver changes to a new one.
+    /// The keys that sign each request: none, one, or two while the receiver changes to a new one.
     #[prost(bytes = "vec", repeated, tag = "3")]
     pub secrets: Vec<Vec<u8>>,
     #[prost(message, repeated, tag = "4")]
@@ -35,6 +36,12 @@ pub struct Destination {
     /// The time limit of one attempt.
     #[prost(uint64, tag = "6")]
     pub timeout_ms: u64,
+    /// `None` if it allows no requests.
+    #[prost(message, optional, tag = "7")]
+    pub rules: Option<RequestRules>,
+    /// Random bytes in place of a secret, so that the record's digest does not give its headers away.
+    #[prost(bytes = "vec", tag = "8")]
+    pub salt: Vec<u8>,
 }
 
 /// A header that each request to a destination has.
@@ -48,6 +55,24 @@ pub struct Header {
 }
 
 impl Destination {
+    /// The first cluster version that can have it, and its description for an error.
+    pub(crate) fn needed_version(&self) -> (ClusterVersion, &'static str) {
+        match self.rules.is_some() || self.secrets.is_empty() || !self.salt.is_empty() {
+            true => (ClusterVersion::REQUESTS, "destinations that allow requests or have no secret"),
+            false => (ClusterVersion::MESSAGES, "destinations"),
+        }
+    }
+
+    pub(crate) fn bounds(&self) -> DestinationBounds<'_> {
+        let headers = self.headers.iter().map(|it| (it.name.as_str(), it.value.as_str())).collect();
+        DestinationBounds {
+            rules: self.rules.as_ref(),
+            is_signed: !self.secrets.is_empty(),
+            url: &self.url,
+            headers,
+        }
+    }
+
     /// Whether a machine may use it.
     #[doc(hidden)]
     pub fn admits(&self, machine: &str) -> bool {
@@ -74,6 +99,7 @@ impl fmt::Debug for Header {
 /// It is encoded as further fields of the catalog's command, because [`Change`](super::Change) is public and
 /// cannot gain a case.
 #[derive(Clone, PartialEq, Eq, prost::Oneof)]
+#[expect(clippy::large_enum_variant, reason = "destinations change rarely")]
 pub(crate) enum DestinationChange {
     /// Adds a destination, or replaces the one with its name.
     #[prost(message, tag = "101")]

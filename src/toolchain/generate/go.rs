@@ -33,7 +33,7 @@ macro_rules! bindings {
     };
 }
 
-bindings!("events", "identity", "leases", "log", "messages", "profile");
+bindings!("events", "identity", "leases", "log", "messages", "profile", "requests");
 
 /// The other files of a typed project. The names of all bindings end in `_wasm`, so that `go test ./...` and
 /// `go vet ./...` leave them out.
@@ -90,6 +90,7 @@ pub(super) const PROJECT: &[File] = files! {
     "statehouse/guest/operator.go" <- "sdk-go/guest/operator.go",
     "statehouse/guest/outbox.go" <- "sdk-go/guest/outbox.go",
     "statehouse/guest/profile.go" <- "sdk-go/guest/profile.go",
+    "statehouse/guest/requests.go" <- "sdk-go/guest/requests.go",
     "statehouse/guest/pages.go" <- "sdk-go/guest/pages.go",
     "statehouse/guest/refusals.go" <- "sdk-go/guest/refusals.go",
     "statehouse/guest/schema.go" <- "sdk-go/guest/schema.go",

@@ -67,6 +67,7 @@ pub(super) const PROJECT: &[File] = project! {
     "src/messages.rs",
     "src/place.rs",
     "src/profile.rs",
+    "src/requests.rs",
     "src/store.rs",
     "src/table.rs",
     "src/testing/caller.rs",

@@ -50,6 +50,7 @@ macro_rules! project {
             library!("options.js"),
             library!("outbox.js"),
             library!("profile.js"),
+            library!("requests.js"),
             library!("registry.js"),
             library!("repeat.js"),
             library!("replay.js"),

@@ -52,8 +52,16 @@ pub(super) fn unused(used: &[&str]) -> Vec<&'static str> {
 /// Whether the library needs an import for a typed machine with these sources.
 fn library_uses(import: &str, sources: &[String]) -> bool {
     let has_member = |source: &String| MESSAGES_MEMBERS.split(' ').any(|member| mentions(source, member));
+    let has_request = |source: &String| {
+        source.contains(".request(")
+            || mentions(source, "ctx.response")
+            || mentions(source, "context.response")
+    };
     match import {
-        "messages" => sources.iter().any(|source| has_member(source) || may_declare_index(source)),
+        "requests" => sources.iter().any(has_request),
+        "messages" => sources
+            .iter()
+            .any(|source| has_member(source) || has_request(source) || may_declare_index(source)),
         "profile" => sources.iter().any(|source| mentions(source, ".roles") || mentions(source, ".claims")),
         _ => true,
     }
@@ -150,6 +158,8 @@ mod tests {
     fn a_typed_machine_imports_messages_only_if_it_uses_them() {
         let project = Sdk::Python.project();
         assert_eq!(used_with(&project, "'admin' in ctx.roles"), ["identity", "profile"]);
+        assert_eq!(used_with(&project, "ctx.request('pay', reply)"), ["identity", "messages", "requests"]);
+        assert_eq!(used_with(&project, "row.request, row.response"), ["identity"]);
         for source in ["", "ctx.attach(lease, key)", "t = Table('index', key=int, value=int)\nindex = 0"] {
             assert_eq!(used_with(&project, source), ["identity"], "{source}");
         }

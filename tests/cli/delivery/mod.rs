@@ -6,6 +6,7 @@ mod limits;
 mod messages;
 pub mod receiver;
 mod released;
+mod requests;
 mod timers;
 mod webhooks;
 

@@ -15,6 +15,7 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned};
 /// A request that has arrived.
 #[derive(Clone, Debug)]
 pub struct Request {
+    pub method: String,
     pub path: String,
     pub headers: HeaderMap,
     pub body: String,
@@ -89,13 +90,14 @@ fn serve(stream: impl Read + Write, respond: Respond, requests: &Mutex<Vec<Reque
     let pairs = lines.iter().filter_map(|line| line.split_once(": "));
     let headers: HeaderMap =
         pairs.map(|(name, value)| (name.parse::<HeaderName>().unwrap(), value.parse().unwrap())).collect();
-    let length = headers.get("content-length").ok_or(io::ErrorKind::UnexpectedEof)?;
-    let mut body = vec![0; length.to_str().unwrap().parse().unwrap()];
+    let method = lines.first().and_then(|line| line.split(' ').next()).unwrap_or("POST").to_owned();
+    let length = headers.get("content-length").map(|length| length.to_str().unwrap().parse().unwrap());
+    let mut body = vec![0; length.or((method != "POST").then_some(0)).ok_or(io::ErrorKind::UnexpectedEof)?];
     reader.read_exact(&mut body)?;
     let (path, body) = (lines[0].split(' ').nth(1).unwrap().to_owned(), String::from_utf8(body).unwrap());
     let mut requests = requests.lock().unwrap();
     let chosen = respond(&body, requests.iter().filter(|request| request.body == body).count());
-    requests.push(Request { path, headers, body, arrived: Instant::now() });
+    requests.push(Request { method, path, headers, body, arrived: Instant::now() });
     drop(requests);
     match chosen {
         Some(bytes) => reader.get_mut().write_all(bytes.as_bytes()),

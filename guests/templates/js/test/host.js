@@ -7,7 +7,7 @@ export const attached = new Map();
 /** The timers, messages and webhooks, by id. A test applies their commands and replies itself. */
 export const outbox = new Map();
 /** A test sets a member to make the following commands those of a timer, a message or a reply. */
-export const current = { timer: undefined, sender: undefined, outcome: undefined };
+export const current = { timer: undefined, sender: undefined, outcome: undefined, response: undefined };
 const store = new Map();
 let stream = [];
 let lastId = 0n;
@@ -105,7 +105,12 @@ export function schedule(command, atMs, intervalMs) {
 }
 
 export function cancel(timer) {
-  return outbox.get(timer)?.kind === "timer" && change("cancel", outbox, timer);
+  const entry = outbox.get(timer);
+  if (entry?.kind === "request" && !entry.isCancelled) {
+    change("cancel", outbox, timer, { ...entry, isCancelled: true });
+    return true;
+  }
+  return entry?.kind === "timer" && change("cancel", outbox, timer);
 }
 
 export function send(machine, command, reply) {
@@ -114,6 +119,14 @@ export function send(machine, command, reply) {
 
 export function post(destination, body, reply) {
   return enqueue({ kind: "webhook", destination, body, reply });
+}
+
+export function start(destination, request, reply) {
+  return enqueue({ kind: "request", destination, request, reply, isCancelled: false });
+}
+
+export function currentResponse() {
+  return current.response;
 }
 
 export function currentTimer() {

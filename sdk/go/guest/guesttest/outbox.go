@@ -36,6 +36,7 @@ const (
 	KindTimer   Kind = "timer"
 	KindMessage Kind = "message"
 	KindWebhook Kind = "webhook"
+	KindRequest Kind = "request"
 	KindReply   Kind = "reply"
 )
 
@@ -47,7 +48,7 @@ type Entry struct {
 	Target string
 	// Payload is the command, or the body of a webhook. Reply is empty if there is none.
 	Payload, Reply string
-	// Due is the time of the next attempt, or of the failure.
+	// Due is the time of the next attempt, of the failure, or of a request's deadline.
 	Due      time.Time
 	Interval time.Duration
 	// Attempts have failed in a row, the last one for this Reason.
@@ -55,11 +56,15 @@ type Entry struct {
 	Reason   string
 	// Failed entries wait for an operator.
 	Failed bool
+	// Request is set for a request, whose body is the Payload.
+	Request   *guest.Request
+	Cancelled bool
 
 	// start is the time from which the ticks of a timer count.
 	start, created time.Time
 	// outcome is the outcome that a reply carries.
-	outcome guest.Outcome
+	outcome  guest.Outcome
+	response *guest.Response
 }
 
 func (e Entry) size() int {
@@ -86,10 +91,10 @@ func (o *outbox) removeEntry(id guest.EntryID) {
 	}
 }
 
-// dueEntry returns the timer or reply that fires first, by time and then id, if it fires by the given time.
+// dueEntry returns the timer, reply or request that is due first, by time and then id, if it fires by the given time.
 func (o *outbox) dueEntry(until time.Time) (first Entry, ok bool) {
 	for _, entry := range o.entries {
-		if entry.Failed || entry.Kind != KindTimer && entry.Kind != KindReply {
+		if entry.Failed || entry.Kind == KindMessage || entry.Kind == KindWebhook {
 			continue
 		}
 		if entry.Due.Before(until) || entry.Due.Equal(until) && (!ok || entry.ID < first.ID) {
@@ -107,10 +112,19 @@ func (h *Host) Outbox() (entries []Entry) {
 	return entries
 }
 
-// End ends a message or webhook with any outcome, and runs its reply.
+// End ends a message, webhook or request with any outcome, and runs its reply.
 func (h *Host) End(id guest.EntryID, status guest.Status, code uint32, body string) {
 	h.t.Helper()
+	h.Respond(id, status, code, body, guest.Response{})
+}
+
+// Respond is like [Host.End], with the rest of a request's response.
+func (h *Host) Respond(id guest.EntryID, status guest.Status, code uint32, body string, response guest.Response) {
+	h.t.Helper()
 	sent := h.sent(id)
+	if response.IsCut && status == guest.StatusAnswered {
+		h.t.Fatalf("a cut response is never answered: use StatusUnknown")
+	}
 	if sent.Kind == KindWebhook {
 		body = body[:min(len(body), responseBytesMax)]
 	}
@@ -118,7 +132,11 @@ func (h *Host) End(id guest.EntryID, status guest.Status, code uint32, body stri
 	switch {
 	case sent.Reply != "":
 		outcome := guest.Outcome{ID: id, Status: status, Code: code, Body: []byte(body)}
-		h.fire(Entry{ID: id, Kind: KindReply, Target: sent.Target, Payload: sent.Reply, outcome: outcome, created: h.Time()})
+		reply := Entry{ID: id, Kind: KindReply, Target: sent.Target, Payload: sent.Reply, outcome: outcome, created: h.Time()}
+		if sent.Kind == KindRequest {
+			reply.response = &response
+		}
+		h.fire(reply)
 	case status == guest.StatusRefused:
 		h.state.putEntry(h.failed(sent, (&guest.Refusal{Code: code, Message: body}).Error()))
 	case status != guest.StatusAnswered:
@@ -154,14 +172,22 @@ func (h *Host) endMessage(id guest.EntryID, command string, status guest.Status,
 func (h *Host) sent(id guest.EntryID) Entry {
 	h.t.Helper()
 	entry := h.state.entries[id]
-	if entry.Failed || entry.Kind != KindMessage && entry.Kind != KindWebhook {
+	if entry.Failed || entry.Kind != KindMessage && entry.Kind != KindWebhook && entry.Kind != KindRequest {
 		h.t.Fatalf("no message or webhook with the id %d is waiting: see Outbox", id)
 	}
 	return entry
 }
 
-// fire applies a timer or reply, and keeps it if it repeats or fails.
+// fire applies a timer or reply, and keeps it if it repeats or fails. An overdue request ends as unknown.
 func (h *Host) fire(entry Entry) {
+	if entry.Kind == KindRequest {
+		why := "the deadline has passed"
+		if entry.Cancelled {
+			why = "the request was cancelled"
+		}
+		h.End(entry.ID, guest.StatusUnknown, 0, why)
+		return
+	}
 	// A repeating timer stays stored, so that its command can cancel it.
 	if entry.Interval == 0 {
 		h.state.removeEntry(entry.ID)
@@ -257,10 +283,16 @@ func (c *call) Cancel(id guest.EntryID) bool {
 	c.note("cancel", id)
 	c.changeOutbox()
 	timer := c.entries[id]
-	if timer.Kind != KindTimer {
+	switch {
+	case timer.Kind == KindTimer:
+		c.removeEntry(id)
+	case timer.Kind == KindRequest && !timer.Cancelled:
+		cancelled := timer
+		cancelled.Cancelled, cancelled.Due = true, c.host.Time()
+		c.putEntry(cancelled)
+	default:
 		return false
 	}
-	c.removeEntry(id)
 	c.undo = append(c.undo, func() { c.putEntry(timer) })
 	return true
 }
@@ -281,6 +313,28 @@ func (c *call) deliver(kind Kind, target string, payload, reply []byte) (guest.E
 		return 0, guest.ErrBadName
 	}
 	return c.enqueue(Entry{Kind: kind, Target: target, Payload: string(payload), Reply: string(reply), Due: c.host.Time()})
+}
+
+func (c *call) StartRequest(target string, request guest.Request, deadlineMs uint64, reply []byte) (guest.EntryID, error) {
+	c.note("request", target, request, reply)
+	c.changeOutbox()
+	if !namePattern.MatchString(target) {
+		return 0, guest.ErrBadName
+	} else if deadlineMs > delayMsMax {
+		return 0, guest.ErrTooFar
+	}
+	entry := Entry{Kind: KindRequest, Target: target, Payload: string(request.Body), Reply: string(reply), Request: &request}
+	entry.Due = timeOf(c.host.timeMs + deadlineMs)
+	request.Path, request.Body = slices.Clone(request.Path), nil
+	request.Query, request.Headers = slices.Clone(request.Query), slices.Clone(request.Headers)
+	return c.enqueue(entry)
+}
+
+func (c *call) CurrentResponse() (guest.Response, bool) {
+	if c.fired == nil || c.fired.response == nil {
+		return guest.Response{}, false
+	}
+	return guest.Response{Headers: slices.Clone(c.fired.response.Headers), IsCut: c.fired.response.IsCut}, true
 }
 
 func (c *call) CurrentTimer() (guest.EntryID, bool) {

@@ -72,10 +72,14 @@ type recordedInput struct {
 		Timer   *uint64 `json:",string"`
 		Machine string
 		Reply   *struct {
-			ID     uint64 `json:",string"`
-			Status string
-			Code   uint32
-			Body   blob
+			ID       uint64 `json:",string"`
+			Status   string
+			Code     uint32
+			Body     blob
+			Response *struct {
+				Headers guest.Pairs
+				IsCut   bool `json:"is_cut"`
+			}
 		}
 	}
 	LeaseEnded *struct {
@@ -264,7 +268,7 @@ func (p *player) prepare(recorded *recordedInput) (input guest.Input, fired *Ent
 				return input, nil, fmt.Errorf("a reply has the unknown status %q", reply.Status)
 			}
 		}
-		fired = &Entry{ID: outcome.ID, Kind: KindReply, outcome: outcome}
+		fired = &Entry{ID: outcome.ID, Kind: KindReply, outcome: outcome, response: (*guest.Response)(reply.Response)}
 	}
 	if fired != nil {
 		entry := p.state.entries[fired.ID]

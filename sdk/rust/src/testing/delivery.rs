@@ -6,7 +6,7 @@ use super::guest::Input;
 use super::outbox::{Entry, EntryKind};
 use super::simulated::Origin;
 use super::{Ended, TestHost, globals};
-use crate::{Answer, Outcome, Status};
+use crate::{Answer, Outcome, Response, Status};
 
 /// How often timers may set further timers for the same millisecond.
 const ROUNDS_MAX: u32 = 10_000;
@@ -37,7 +37,7 @@ impl TestHost {
     ///
     /// The clock stops at each timer and at the target, and leases end at the first stop after their
     /// deadline. If the command of a timer or reply panics, it is undone and tried again later, as on a node;
-    /// [`outbox`](TestHost::outbox) shows this.
+    /// [`outbox`](TestHost::outbox) shows this. A request that is cancelled or overdue ends as `Unknown`.
     ///
     /// # Panics
     /// If timers keep setting timers that are due at once.
@@ -93,13 +93,28 @@ impl TestHost {
         self.sender = machine.map(str::to_owned);
     }
 
-    /// Ends a message or webhook with this outcome, and applies its reply, if it has one.
+    /// Ends a message, webhook or request with this outcome, and applies its reply, if it has one.
     ///
     /// # Panics
     /// If no message or webhook with this id is waiting.
     pub fn settle(&mut self, id: u64, status: Status, code: u32, body: impl AsRef<[u8]>) {
+        self.respond(id, status, code, body, Response::default());
+    }
+
+    /// Like [`settle`](TestHost::settle), with the rest of a request's response.
+    ///
+    /// # Panics
+    /// Also if a cut response is `Answered`, which a node never reports.
+    pub fn respond(
+        &mut self,
+        id: u64,
+        status: Status,
+        code: u32,
+        body: impl AsRef<[u8]>,
+        response: Response,
+    ) {
         let sent = self.sent(id).unwrap_or_else(|why| panic!("{why}"));
-        self.end(sent, Outcome { id, status, code, body: body.as_ref().to_vec() });
+        self.end(sent, Outcome { id, status, code, body: body.as_ref().to_vec() }, response);
     }
 
     /// The waiting message or webhook with this id.
@@ -108,11 +123,23 @@ impl TestHost {
         sent.ok_or_else(|| format!("no message or webhook with the id {id} is waiting"))
     }
 
-    pub(super) fn end(&mut self, sent: Entry, outcome: Outcome) -> Attempt {
+    pub(super) fn end(&mut self, sent: Entry, outcome: Outcome, response: Response) -> Attempt {
+        let is_possible = !response.is_cut || outcome.status != Status::Answered;
+        assert!(is_possible, "a cut response is never `answered`: use `unknown`");
         let (id, kind) = (sent.id, if sent.reply.is_some() { EntryKind::Reply } else { sent.kind });
         self.host.entries().remove(id);
         if let Some(payload) = sent.reply {
-            self.run_once(Entry { kind, payload, reply: None, outcome: Some(outcome), ..sent });
+            let (outcome, response) = (Some(outcome), sent.request.is_some().then_some(response));
+            self.run_once(Entry {
+                kind,
+                payload,
+                reply: None,
+                request: None,
+                start_ms: 0,
+                outcome,
+                response,
+                ..sent
+            });
         } else if outcome.status != Status::Answered {
             let failed = sent.failed(reason(outcome.status, outcome.code, &outcome.body), self.time_ms());
             self.host.entries().insert(failed);
@@ -123,6 +150,12 @@ impl TestHost {
     /// Fires a timer or reply, unless it has been cancelled.
     fn fire(&mut self, id: u64) -> Option<Attempt> {
         let entry = self.host.entries().get(id).cloned()?;
+        if entry.request.is_some() {
+            let why =
+                if entry.is_cancelled { "the request was cancelled" } else { "the deadline has passed" };
+            let outcome = Outcome { id, status: Status::Unknown, code: 0, body: why.into() };
+            return Some(self.end(entry, outcome, Response::default()));
+        }
         let kind = entry.kind;
         if entry.interval_ms > 0 {
             self.tick(entry);
@@ -177,7 +210,8 @@ impl TestHost {
 
     /// Applies the command of a timer or reply. `None` if it crashed.
     fn run_command(&mut self, entry: &Entry) -> Option<Answer> {
-        let origin = entry.outcome.clone().map_or(Origin::Timer(entry.id), Origin::Reply);
+        let reply = |outcome| Origin::Reply(outcome, entry.response.clone());
+        let origin = entry.outcome.clone().map_or(Origin::Timer(entry.id), reply);
         match self.try_input(&Input::Command(&entry.payload), origin) {
             Err(panic) if globals::is_finding(&*panic) => resume_unwind(panic),
             answer => answer.ok(),

@@ -267,7 +267,7 @@ impl TestHost {
     /// Begins an input, and passes it to the machine. It panics where a node would trap.
     fn call_guest(&mut self, input: &Input, origin: Origin) -> Answer {
         CALLER.set(match (&origin, input) {
-            (Origin::Timer(_) | Origin::Reply(_), _) | (_, Input::LeaseEnded(_)) => Caller::default(),
+            (Origin::Timer(_) | Origin::Reply(..), _) | (_, Input::LeaseEnded(_)) => Caller::default(),
             (Origin::Machine(name), _) => {
                 Caller::named(self.caller.user.as_ref().map(|_| format!("machine:{name}")))
             }

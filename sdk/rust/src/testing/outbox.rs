@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{Outcome, SendFailure};
+use crate::{Outcome, Request, Response, SendFailure};
 
 const PAYLOAD_BYTES_MAX: usize = 1 << 20;
 const NAME_BYTES_MAX: usize = 63;
@@ -26,7 +26,7 @@ pub enum EntryKind {
     Timer,
     /// A command to another machine.
     Message,
-    /// A request to a destination.
+    /// A webhook or request to a destination.
     Webhook,
     /// The reply to a message or webhook. It is in the outbox only if it has crashed or was refused.
     Reply,
@@ -61,7 +61,7 @@ pub struct Entry {
     pub payload: Vec<u8>,
     /// The command that will receive the outcome of a message or webhook.
     pub reply: Option<Vec<u8>>,
-    /// The time of the next attempt; for a failed entry, the time of its failure.
+    /// The time of the next attempt; for a failed entry, of its failure; for a request, of its deadline.
     pub due_ms: u64,
     /// The interval of a repeating timer; otherwise 0.
     pub interval_ms: u64,
@@ -71,11 +71,16 @@ pub struct Entry {
     pub reason: String,
     /// Whether it would wait for an operator.
     pub is_failed: bool,
+    /// For a webhook that is a request.
+    pub request: Option<Request>,
+    /// Whether it is a request that the machine has cancelled.
+    pub is_cancelled: bool,
     /// The time that the machine gave for a timer. Its ticks count from here.
     pub(super) start_ms: u64,
     pub(super) created_ms: u64,
     /// The outcome that a reply carries.
     pub(super) outcome: Option<Outcome>,
+    pub(super) response: Option<Response>,
 }
 
 impl Entry {
@@ -84,6 +89,11 @@ impl Entry {
         let reply = self.reply.as_ref().map_or(0, Vec::len);
         let outcome = self.outcome.as_ref().map_or(0, |outcome| outcome.body.len());
         ENTRY_OVERHEAD_BYTES + self.target.len() + self.payload.len() + reply + outcome
+    }
+
+    /// Whether the clock fires or ends it.
+    pub(super) fn is_timed(&self) -> bool {
+        (self.kind.fires() || self.request.is_some()) && !self.is_failed
     }
 
     /// Whether it is a message or webhook that has not ended.
@@ -183,7 +193,7 @@ impl Entries {
 
     /// The earliest time up to `until_ms` at which timers or replies are due, with their ids in order.
     pub fn next_due(&self, until_ms: u64) -> Option<(u64, Vec<u64>)> {
-        let waiting = self.by_id.values().filter(|entry| entry.kind.fires() && !entry.is_failed);
+        let waiting = self.by_id.values().filter(|entry| entry.is_timed());
         let due_ms = waiting.clone().map(|entry| entry.due_ms).min().filter(|due_ms| *due_ms <= until_ms)?;
         Some((due_ms, waiting.filter(|entry| entry.due_ms == due_ms).map(|entry| entry.id).collect()))
     }

@@ -9,7 +9,7 @@ use super::guest::{Input, StoredGuest};
 use super::json::Json;
 use super::simulated::{Origin, Simulated};
 use super::{CALLER, Caller, TestHost, shown};
-use crate::{Answer, LeaseEnd, Outcome, Refusal, Status, Stored, Upgrade};
+use crate::{Answer, LeaseEnd, Outcome, Refusal, Response, Status, Stored, Upgrade};
 
 const FORMAT: u64 = 1;
 /// Messages quote at most this many characters of an input or an outcome.
@@ -149,7 +149,7 @@ impl Player {
         self.host.host.set_place(index, number("time")?, revision);
         if let Some(command) = line.optional("command", Json::bytes)? {
             let origin = line.get("origin").map_or(Ok(Origin::Other), origin)?;
-            if let Origin::Timer(id) | Origin::Reply(Outcome { id, .. }) = origin {
+            if let Origin::Timer(id) | Origin::Reply(Outcome { id, .. }, _) = origin {
                 self.take_entry(id);
             }
             self.apply(line, &Input::Command(&command), origin)
@@ -221,12 +221,21 @@ fn origin(origin: &Json) -> Result<Origin, String> {
         return Ok(Origin::Machine(machine.to_owned()));
     }
     let reply = origin.field("reply", Some)?;
-    Ok(Origin::Reply(Outcome {
+    let outcome = Outcome {
         id: reply.field("id", Json::number)?,
         status: reply.field("status", status)?,
         code: reply.field("code", Json::number)?,
         body: reply.field("body", Json::bytes)?,
-    }))
+    };
+    Ok(Origin::Reply(outcome, reply.optional("response", response)?))
+}
+
+fn response(response: &Json) -> Option<Response> {
+    let Json::List(headers) = response.get("headers")? else { return None };
+    let pair =
+        |pair: &Json| <[String; 2]>::try_from(pair.list_of_texts()?).ok().map(<(String, String)>::from);
+    let is_cut = *response.get("is_cut")? == Json::Bool(true);
+    Some(Response { headers: headers.iter().map(pair).collect::<Option<_>>()?, is_cut })
 }
 
 fn status(name: &Json) -> Option<Status> {

@@ -4,7 +4,7 @@
 use super::delivery::{Attempt, Occurrence};
 use super::syntax::{Ending, Line, printable, split_user};
 use super::{Entry, EntryKind, EventKind, START_MS, TestHost};
-use crate::{Answer, Outcome, Status};
+use crate::{Answer, Outcome, Response, Status};
 
 const DAY_MS: u64 = 86_400_000;
 const UNITS: [(&str, u64); 5] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", DAY_MS)];
@@ -80,8 +80,9 @@ impl TestHost {
             "settle" => {
                 let (id, rest) = first_word(rest);
                 let sent = self.sent(number(id)?)?;
+                let (response, rest) = response(rest)?;
                 let outcome = outcome(&sent, rest)?;
-                return Ok(vec![shown_attempt(&self.end(sent, outcome))]);
+                return Ok(vec![shown_attempt(&self.end(sent, outcome, response))]);
             }
             "grant" => return Ok(vec![self.grant(milliseconds(rest)?).to_string()]),
             "revoke" => {
@@ -120,6 +121,7 @@ fn outcome(sent: &Entry, text: &str) -> Result<Outcome, String> {
     let (is_webhook, (number, after_number)) = (sent.kind == EntryKind::Webhook, first_word(rest));
     let (code, body) = match (status, number.parse()) {
         (Status::Refused, Ok(code)) => (code, after_number),
+        (Status::Unknown, Ok(code)) if sent.request.is_some() => (code, after_number),
         (Status::Refused, Err(_)) => {
             return Err(format!("a refusal needs a code: `settle {} refused CODE`", sent.id));
         }
@@ -132,6 +134,24 @@ fn outcome(sent: &Entry, text: &str) -> Result<Outcome, String> {
         _ => (0, if rest.is_empty() { name } else { rest }),
     };
     Ok(Outcome { id: sent.id, status, code, body: bytes(body)?.0 })
+}
+
+/// Parses the options `--header NAME:VALUE` and `--cut`, and returns the rest.
+fn response(mut text: &str) -> Result<(Response, &str), String> {
+    let mut response = Response::default();
+    loop {
+        match first_word(text) {
+            ("--cut", rest) => (response.is_cut, text) = (true, rest),
+            ("--header", rest) => {
+                let (header, rest) = first_word(rest);
+                let (name, value) =
+                    header.split_once(':').ok_or("write a header as `--header NAME:VALUE`")?;
+                response.headers.push((name.to_ascii_lowercase(), value.into()));
+                text = rest;
+            }
+            _ => return Ok((response, text)),
+        }
+    }
 }
 
 fn first_word(text: &str) -> (&str, &str) {
@@ -195,14 +215,16 @@ fn shown_entry(entry: &Entry) -> String {
         (false, _) => "retrying",
     };
     let due = match entry.interval_ms {
-        _ if entry.is_failed || !entry.kind.fires() => "-".to_owned(),
+        _ if !entry.is_timed() => "-".to_owned(),
         0 => shown_time(entry.due_ms),
         interval_ms => format!("{} every {}", shown_time(entry.due_ms), shown_duration(interval_ms)),
     };
     let (payload, reason) = (printable(&entry.payload), printable(entry.reason.as_bytes()));
-    format!("{} {} {target} {state} {due} {payload} {reason}", entry.id, entry.kind.name())
-        .trim_end()
-        .to_owned()
+    let (kind, payload) = match &entry.request {
+        Some(request) => ("request", format!("{request} {payload}")),
+        None => (entry.kind.name(), payload),
+    };
+    format!("{} {kind} {target} {state} {due} {payload} {reason}", entry.id).trim_end().to_owned()
 }
 
 fn shown_duration(ms: u64) -> String {

@@ -11,7 +11,7 @@ use super::globals::note;
 use super::outbox::{Entries, Entry, EntryKind, next_attempt_ms};
 use crate::host::{Declaration, EventKind, Host, LeaseFailure, LogLevel, Map, Outbox, refuse_shared_rows};
 use crate::machine::LeaseEnd;
-use crate::{Answer, Outcome, Refusal, SendFailure};
+use crate::{Answer, Outcome, Refusal, Request, Response, SendFailure};
 
 const KEY_BYTES_MAX: usize = 64 << 10;
 const VALUE_BYTES_MAX: usize = 4 << 20;
@@ -89,7 +89,7 @@ pub enum Origin {
     Timer(u64),
     /// A message from the machine with this name.
     Machine(String),
-    Reply(Outcome),
+    Reply(Outcome, Option<Response>),
 }
 
 pub struct Simulated {
@@ -438,9 +438,28 @@ impl Outbox for Simulated {
     fn cancel(&self, timer: u64) -> bool {
         note(("cancel", timer));
         self.change_outbox();
+        let due_ms = self.state.borrow().time_ms;
         let mut entries = self.entries();
-        entries.get(timer).is_some_and(|entry| entry.kind == EntryKind::Timer)
-            && entries.remove(timer).is_some()
+        let is_open =
+            |entry: &Entry| entry.kind == EntryKind::Timer || entry.request.is_some() && !entry.is_cancelled;
+        if !entries.get(timer).is_some_and(is_open) {
+            return false;
+        }
+        if let Some(sent) = entries.remove(timer).filter(|entry| entry.request.is_some()) {
+            entries.insert(Entry { is_cancelled: true, due_ms, ..sent });
+        }
+        true
+    }
+
+    fn request(&self, destination: &str, request: &Request, reply: &[u8]) -> Result<u64, SendFailure> {
+        note(("request", destination, request, reply));
+        let start_ms = self.state.borrow().time_ms.saturating_add(request.deadline_ms);
+        let webhook = outgoing(EntryKind::Webhook, destination, &request.body, Some(reply));
+        self.enqueue(Entry { start_ms, request: Some(request.clone()), ..webhook })
+    }
+
+    fn current_response(&self) -> Option<Response> {
+        if let Origin::Reply(_, response) = &*self.origin.borrow() { response.clone() } else { None }
     }
 
     fn send(&self, machine: &str, command: &[u8], reply: Option<&[u8]>) -> Result<u64, SendFailure> {
@@ -462,7 +481,7 @@ impl Outbox for Simulated {
     }
 
     fn current_outcome(&self) -> Option<Outcome> {
-        if let Origin::Reply(outcome) = &*self.origin.borrow() { Some(outcome.clone()) } else { None }
+        if let Origin::Reply(outcome, _) = &*self.origin.borrow() { Some(outcome.clone()) } else { None }
     }
 }
 

@@ -8,7 +8,7 @@ use super::Context;
 use super::context::milliseconds;
 use super::journal::Effect;
 use super::runtime::TYPED_ERROR;
-use crate::{Outcome, SendFailure, Status};
+use crate::{Outcome, Request, Response, SendFailure, Status};
 
 /// A task or command of this machine with its arguments, for a timer or a reply. For each such function,
 /// `#[machine]` adds a function to `Machine` that returns one.
@@ -74,6 +74,7 @@ impl<E> Context<'_, E> {
     }
 
     /// Deletes a timer. Returns false if there is none with this id, for example because it has fired.
+    /// With the id of a request, it ends the attempts; the reply still runs.
     pub fn cancel(&self, timer: u64) -> bool {
         let existed = self.change.cancel(timer);
         if existed {
@@ -119,6 +120,21 @@ impl<E> Context<'_, E> {
     ) -> Result<u64, SendFailure> {
         let posted = self.change.post(destination, body.as_ref(), reply.as_ref().map(Call::as_bytes));
         posted.inspect(|_| self.journal.record(Effect::Final("posted a webhook")))
+    }
+
+    /// Sends an HTTP request below a destination, and returns its id. It is repeated until it gets a final
+    /// response, is cancelled, or reaches its deadline. Then `reply` is called. Needs cluster version 10.
+    ///
+    /// # Errors
+    /// Any [`SendFailure`]. A request that its destination does not allow ends as `Denied` instead.
+    pub fn request(&self, destination: &str, request: &Request, reply: Call) -> Result<u64, SendFailure> {
+        let sent = self.change.request(destination, request, &reply.0);
+        sent.inspect(|_| self.journal.record(Effect::Final("sent a request")))
+    }
+
+    /// The rest of the [`outcome`](Context::outcome), if this call is the reply of a request.
+    pub fn response(&self) -> Option<Response> {
+        self.change.response()
     }
 
     /// The timer's id, if a timer made this call.

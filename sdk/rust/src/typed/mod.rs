@@ -52,4 +52,4 @@ pub use self::messages::{Call, RemoteCall};
 pub use self::migration::{FailedRow, Migration};
 pub use self::table::{Rows, Table, scratch};
 pub use self::writes::DuplicateError;
-pub use crate::{Outcome, SendFailure, Status, by};
+pub use crate::{Outcome, Request, Response, SendFailure, Status, by};

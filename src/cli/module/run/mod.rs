@@ -54,7 +54,8 @@ Commands, at the prompt or on standard input:
   settle ID STATUS [CODE] [BODY]
                                end a message or webhook, and run its reply; nothing is ever delivered.
                                STATUS: answered, refused, failed, unknown-receiver, denied or unknown.
-                               CODE: a refusal's code, or a webhook's HTTP status (200 if left out)
+                               CODE: a refusal's code, or a webhook's HTTP status (200 if left out).
+                               For a request, `--header NAME:VALUE` and `--cut` may precede STATUS
   sender [NAME]                send the next commands as messages from this machine; without a name, stop
   events [REVISION]            show the events that are kept, from a revision on
   watch [PREFIX], unwatch      show events as they are emitted

@@ -7,7 +7,9 @@ use super::super::super::{Usage, duration, output};
 use super::Prompt;
 use super::command::{bytes, time};
 use crate::json::bytes_json;
-use crate::machine::outbox::{Entry, Kind, PAYLOAD_BYTES_MAX, RESPONSE_BYTES_MAX, Receipt, Status};
+use crate::machine::outbox::{
+    Entry, Field, HttpRequest, HttpResponse, Kind, PAYLOAD_BYTES_MAX, RESPONSE_BYTES_MAX, Receipt, Status,
+};
 use crate::trial::Attempt;
 
 /// The statuses by their names in the contract.
@@ -52,15 +54,25 @@ impl Prompt {
 
 /// Parses `STATUS [CODE] [BODY]`. The answer to a message has no code, so it may be a number.
 fn read_receipt(sent: &Entry, text: &str) -> anyhow::Result<Receipt> {
+    let (response, text) = if sent.request.is_some() { read_response(text)? } else { (None, text) };
     let (name, rest) = first_word(text);
     let Some(&(_, status)) = STATUSES.iter().find(|(known, _)| *known == name) else {
         let names = STATUSES.map(|(name, _)| name).join(", ");
         return Err(Usage(format!("{name:?} is not a status; there are: {names}")).into());
     };
+    if let Some(Err(why)) =
+        sent.request.as_deref().filter(|_| status != Status::Denied).map(HttpRequest::check)
+    {
+        return Err(Usage(format!("on a node, this request ends as `denied`, because {why}")).into());
+    }
+    if status == Status::Answered && response.as_ref().is_some_and(|it| it.is_cut) {
+        return Err(Usage("a cut response is never `answered`: use `unknown`".into()).into());
+    }
     let is_webhook = sent.kind() == Kind::Webhook;
     let (number, after_number) = first_word(rest);
     let (code, body) = match (status, number.parse()) {
         (Status::Refused, Ok(code)) => (code, after_number),
+        (Status::Unknown, Ok(code)) if response.is_some() => (code, after_number),
         (Status::Refused, Err(_)) => {
             return Err(Usage(format!("a refusal needs a code: `settle {} refused CODE`", sent.id)).into());
         }
@@ -74,13 +86,31 @@ fn read_receipt(sent: &Entry, text: &str) -> anyhow::Result<Receipt> {
         _ => (0, if rest.is_empty() { name } else { rest }),
     };
     let body: Bytes = bytes(body)?.0;
-    let bytes_max = if is_webhook { RESPONSE_BYTES_MAX } else { PAYLOAD_BYTES_MAX };
+    let bytes_max = if is_webhook && response.is_none() { RESPONSE_BYTES_MAX } else { PAYLOAD_BYTES_MAX };
     if body.len() > bytes_max {
-        let (size, kind) = (body.len(), sent.kind().name());
+        let (size, kind) = (body.len(), sent.kind_name());
         let text = format!("the body has {size} bytes, but the outcome of a {kind} has at most {bytes_max}");
         return Err(Usage(text).into());
     }
-    Ok(Receipt { code, ..Receipt::new(sent.id, status, body) })
+    Ok(Receipt { code, response, ..Receipt::new(sent.id, status, body) })
+}
+
+/// Parses the options `--header NAME:VALUE` and `--cut`, and returns the rest.
+fn read_response(mut text: &str) -> Result<(Option<Box<HttpResponse>>, &str), Usage> {
+    let mut response = HttpResponse::default();
+    loop {
+        match first_word(text) {
+            ("--cut", rest) => (response.is_cut, text) = (true, rest),
+            ("--header", rest) => {
+                let (header, rest) = first_word(rest);
+                let no_colon = || Usage(format!("{header:?} has no colon: write `--header NAME:VALUE`"));
+                let (name, value) = header.split_once(':').ok_or_else(no_colon)?;
+                response.headers.push(Field { name: name.to_ascii_lowercase(), value: value.into() });
+                text = rest;
+            }
+            _ => return Ok((Some(Box::new(response)), text)),
+        }
+    }
 }
 
 fn first_word(text: &str) -> (&str, &str) {
@@ -117,9 +147,12 @@ fn state(entry: &Entry) -> &'static str {
     }
 }
 
-/// The time at which `advance` fires an entry, if it does.
+/// The time at which `advance` fires or ends an entry, if it does.
 fn due_ms(entry: &Entry) -> Option<u64> {
-    (matches!(entry.kind(), Kind::Timer | Kind::Reply) && !entry.is_failed).then_some(entry.due_ms)
+    let deadline_ms = entry.request.as_ref().map(|request| request.deadline_ms);
+    (matches!(entry.kind(), Kind::Timer | Kind::Reply) && !entry.is_failed)
+        .then_some(entry.due_ms)
+        .or(deadline_ms)
 }
 
 fn entry_row(entry: &Entry) -> Vec<String> {
@@ -130,11 +163,11 @@ fn entry_row(entry: &Entry) -> Vec<String> {
     };
     vec![
         entry.id.to_string(),
-        entry.kind().name().to_owned(),
+        entry.kind_name().to_owned(),
         if entry.target.is_empty() { "-".to_owned() } else { entry.target.clone() },
         state(entry).to_owned(),
         due,
-        output::printable(&entry.payload),
+        output::printable(&entry.shown_payload()),
         output::printable(entry.reason.as_bytes()),
     ]
 }
@@ -142,13 +175,13 @@ fn entry_row(entry: &Entry) -> Vec<String> {
 fn entry_json(entry: &Entry) -> Value {
     json!({
         "id": entry.id,
-        "kind": entry.kind().name(),
+        "kind": entry.kind_name(),
         "target": entry.target,
         "state": state(entry),
         "due_ms": due_ms(entry),
         "interval_ms": entry.interval_ms,
         "attempts": entry.attempts,
-        "payload": bytes_json(&entry.payload),
+        "payload": bytes_json(&entry.shown_payload()),
         "reply": entry.reply.as_deref().map(bytes_json),
         "reason": entry.reason,
     })

@@ -1,8 +1,9 @@
-//! The contract's interface `messages`, with its limits.
+//! The contract's interfaces `messages` and `requests`, with their limits.
 
 use bytes::Bytes;
 
 use super::entry::{Entry, Kind, Receipt};
+use super::request::HttpRequest;
 use super::rows::Outbox;
 use super::{DELAY_MS_MAX, PAYLOAD_BYTES_MAX};
 use crate::machine::call::{CallError, CallState};
@@ -51,16 +52,44 @@ impl CallState {
         })
     }
 
-    /// Deletes a timer, also one that has failed. Returns whether there was one.
+    /// Deletes a timer, also one that has failed, or cancels a request. Returns whether there was one.
     #[doc(hidden)]
     pub fn cancel(&mut self, id: u64) -> Result<bool, CallError> {
         self.charge_outbox_change("messages.cancel")?;
         let mut outbox = self.outbox();
-        let Some(timer) = outbox.find(id)?.filter(|entry| entry.kind() == Kind::Timer) else {
-            return Ok(false);
+        let is_open = |entry: &Entry| {
+            entry.kind() == Kind::Timer || entry.request.as_ref().is_some_and(|request| !request.is_cancelled)
         };
-        outbox.remove(&timer)?;
+        let Some(mut entry) = outbox.find(id)?.filter(is_open) else { return Ok(false) };
+        outbox.remove(&entry)?;
+        // Only the leader knows whether an attempt is under way, so it gives the outcome.
+        if let Some(request) = &mut entry.request {
+            (request.is_cancelled, request.deadline_ms) = (true, outbox.now_ms);
+            outbox.insert(entry)?;
+        }
         Ok(true)
+    }
+
+    /// Sends a request, whose `deadline_ms` still counts from now.
+    #[doc(hidden)]
+    pub fn start_request(
+        &mut self,
+        target: String,
+        mut request: HttpRequest,
+        body: Bytes,
+        reply: Bytes,
+    ) -> Sent {
+        self.charge_outbox_change("requests.start")?;
+        if !is_name(&target) {
+            return Ok(Err(SendFailure::BadName));
+        } else if request.deadline_ms > DELAY_MS_MAX {
+            return Ok(Err(SendFailure::TooFar));
+        } else if request.bytes() > PAYLOAD_BYTES_MAX {
+            return Ok(Err(SendFailure::TooLarge));
+        }
+        request.deadline_ms += self.time_ms();
+        let (kind, request) = (Kind::Webhook as i32, Some(Box::new(request)));
+        self.enqueue(Entry { kind, target, payload: body, reply: Some(reply), request, ..Entry::default() })
     }
 
     /// Sends a message or a webhook.

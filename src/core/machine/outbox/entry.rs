@@ -7,6 +7,7 @@ use bytes::Bytes;
 use prost::{Enumeration, Message};
 
 use super::LogPoint;
+use super::request::{HttpRequest, HttpResponse};
 use super::ticks::Ticks;
 use crate::machine::quota::Owner;
 
@@ -88,11 +89,36 @@ pub struct Entry {
     #[prost(message, optional, tag = "31")]
     pub ticks: Option<Ticks>,
     /// For a webhook that has a `reason`: whether no attempt got a connection. From cluster version 9 on.
+    /// For a request, an attempt that the destination has refused does not count.
     #[prost(bool, tag = "32")]
     pub is_unsent: bool,
+    /// For a webhook that is a request. From cluster version 10 on.
+    #[prost(message, optional, boxed, tag = "33")]
+    pub request: Option<Box<HttpRequest>>,
 }
 
 impl Entry {
+    #[doc(hidden)]
+    pub fn kind_name(&self) -> &'static str {
+        if self.request.is_some() { "request" } else { self.kind().name() }
+    }
+
+    /// The payload for listings. That of a request follows its method and path.
+    #[doc(hidden)]
+    pub fn shown_payload(&self) -> Bytes {
+        match &self.request {
+            Some(request) if self.payload.is_empty() => request.to_string().into(),
+            Some(request) => [format!("{request} ").as_bytes(), &self.payload[..]].concat().into(),
+            None => self.payload.clone(),
+        }
+    }
+
+    /// For a webhook: whether an attempt that the log records may have taken effect.
+    #[doc(hidden)]
+    pub fn is_in_doubt(&self) -> bool {
+        !self.reason.is_empty() && !self.is_unsent
+    }
+
     /// The ticks of a repeating timer that were refused in a row.
     pub(crate) fn refusals(&self) -> u32 {
         self.ticks.map_or(0, |ticks| ticks.refusals)
@@ -108,8 +134,9 @@ impl Entry {
     #[doc(hidden)]
     pub fn bytes(&self) -> u64 {
         let reply = self.reply.as_ref().map_or(0, Bytes::len);
-        let outcome = self.receipt.as_ref().map_or(0, |receipt| receipt.body.len());
-        (ENTRY_OVERHEAD_BYTES + self.target.len() + self.payload.len() + reply + outcome) as u64
+        let outcome = self.receipt.as_ref().map_or(0, Receipt::bytes);
+        let request = self.request.as_deref().map_or(0, HttpRequest::bytes);
+        (ENTRY_OVERHEAD_BYTES + self.target.len() + self.payload.len() + reply + outcome + request) as u64
     }
 
     /// The command that the machine itself will receive: that of a timer, or of a reply.
@@ -141,6 +168,8 @@ pub enum Lane {
     Machine(String),
     /// The webhooks to a destination.
     Destination(String),
+    /// All requests once more, by their deadlines, so that a blocked destination cannot delay their ends.
+    Deadlines,
 }
 
 /// The contract's `status`.
@@ -167,12 +196,19 @@ pub struct Receipt {
     pub code: u32,
     #[prost(bytes = "bytes", tag = "4")]
     pub body: Bytes,
+    /// For a request.
+    #[prost(message, optional, boxed, tag = "5")]
+    pub response: Option<Box<HttpResponse>>,
 }
 
 impl Receipt {
     /// An outcome without a code.
     pub fn new(id: u64, status: Status, body: impl Into<Bytes>) -> Receipt {
-        Receipt { id, status: status as i32, code: 0, body: body.into() }
+        Receipt { id, status: status as i32, code: 0, body: body.into(), response: None }
+    }
+
+    fn bytes(&self) -> usize {
+        self.body.len() + self.response.as_deref().map_or(0, HttpResponse::bytes)
     }
 }
 

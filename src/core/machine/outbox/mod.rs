@@ -11,6 +11,7 @@
 //! # Layout
 //! - `entry`: the entries and their outcomes; `rows`: their storage, and the leader's reads
 //! - `calls`: the contract's interface `messages`; `rewind`: follows the machine's time back
+//! - `request`: makes a webhook a request, with a deadline; `bounds`: the requests that a destination allows
 //! - `steps`: the operations that fire timers, end messages and webhooks, and serve operators
 //! - `lost_steps`: sets the timers of indexes and migrations again after an import
 //! - `budget`: limits their work in a batch; `ticks`: reports repeating timers that are refused
@@ -18,6 +19,7 @@
 //! - `accounts`: the messages that a pair of machines has sent and applied; `numbers`: sets of them
 
 mod accounts;
+mod bounds;
 mod budget;
 mod calls;
 mod chain;
@@ -25,12 +27,14 @@ mod entry;
 mod inbox;
 mod lost_steps;
 mod numbers;
+mod request;
 mod rewind;
 mod rows;
 mod steps;
 mod ticks;
 
 pub use self::accounts::{Accounts, LogPoint, PeerAccount};
+pub use self::bounds::{DestinationBounds, RequestRules};
 pub(super) use self::budget::DeferredWork;
 pub use self::calls::{Origin, SendFailure};
 pub use self::chain::hops_after;
@@ -38,6 +42,7 @@ pub use self::entry::{Entry, Kind, Lane, Receipt, Receipts, Status};
 pub use self::inbox::Delivery;
 pub use self::inbox::{Envelope, Inbox};
 pub use self::numbers::NumberSet;
+pub use self::request::{Field, HttpRequest, HttpResponse};
 pub use self::rows::Summary;
 pub use self::rows::{Due, changed_by, due, find, lanes, list, queued_by, summary, write_last_id};
 pub(super) use self::rows::{ENTRY_ROWS, rolled_back};

@@ -21,6 +21,9 @@ impl Entry {
             entry.created_ms = step.shift(self.created_ms);
             entry.start_ms = step.shift(self.start_ms);
         }
+        if let Some(request) = &mut entry.request {
+            request.deadline_ms = step.shift(request.deadline_ms);
+        }
         if !self.keeps_date(step.to_ms) {
             entry.due_ms = step.shift(self.due_ms);
         } else if self.interval_ms > 0 {

@@ -6,7 +6,7 @@
 //! | `Oh` | the [`Summary`] |
 //! | `Oe` id | an entry that waits |
 //! | `Of` id | an entry that has failed |
-//! | `Oq` lane time id | the place of a waiting entry in its lane |
+//! | `Oq` lane time id | the place of a waiting entry in its lane, and of a request among the deadlines |
 //!
 //! Numbers are big-endian, and a lane is a letter, a name and a zero. No entry is queued for a time before
 //! the log's clock. So a reader that has found a lane empty up to some time can begin there from then on, and
@@ -136,6 +136,9 @@ impl Outbox<'_> {
     /// Stores an entry, and returns its id. An entry without an id gets the next one.
     pub(super) fn insert(&mut self, mut entry: Entry) -> Result<u64, Fault> {
         entry.due_ms = entry.due_ms.max(self.now_ms);
+        if let Some(request) = &mut entry.request {
+            request.deadline_ms = request.deadline_ms.max(self.now_ms);
+        }
         let is_new = entry.id == 0;
         let fork_id = self.update(|summary| {
             if is_new {
@@ -149,7 +152,9 @@ impl Outbox<'_> {
             self.number(&mut entry, fork_id)?;
         }
         if !entry.is_failed {
-            self.overlay.put(Table::Leases, queue_key(&entry), Some(Bytes::new()));
+            for key in queue_keys(&entry) {
+                self.overlay.put(Table::Leases, key, Some(Bytes::new()));
+            }
         }
         self.count_for_owner(&entry, 1)?;
         let row = entry.encode_to_vec().into();
@@ -160,7 +165,9 @@ impl Outbox<'_> {
     /// Deletes a stored entry.
     pub(super) fn remove(&mut self, entry: &Entry) -> Result<(), Fault> {
         if !entry.is_failed {
-            self.overlay.put(Table::Leases, queue_key(entry), None);
+            for key in queue_keys(entry) {
+                self.overlay.put(Table::Leases, key, None);
+            }
         }
         self.overlay.put(Table::Leases, entry_key(entry.is_failed, entry.id), None);
         self.count_for_owner(entry, -1)?;
@@ -281,13 +288,16 @@ fn entry_key(is_failed: bool, id: u64) -> Vec<u8> {
     [if is_failed { FAILED } else { WAITING }, &id.to_be_bytes()].concat()
 }
 
-fn queue_key(entry: &Entry) -> Vec<u8> {
-    place_key(&entry.lane(), Due { due_ms: entry.due_ms, id: entry.id })
+fn queue_keys(entry: &Entry) -> impl Iterator<Item = Vec<u8>> {
+    let key = |lane, due_ms| place_key(&lane, Due { due_ms, id: entry.id });
+    let deadline = entry.request.as_ref().map(|request| key(Lane::Deadlines, request.deadline_ms));
+    deadline.into_iter().chain([key(entry.lane(), entry.due_ms)])
 }
 
 fn place_key(lane: &Lane, Due { due_ms, id }: Due) -> Vec<u8> {
     let (letter, name) = match lane {
         Lane::Timers => (b't', ""),
+        Lane::Deadlines => (b'd', ""),
         Lane::Machine(name) => (b'm', name.as_str()),
         Lane::Destination(name) => (b'w', name.as_str()),
     };
@@ -305,6 +315,7 @@ fn read_place(key: &[u8]) -> Option<(Lane, u64)> {
     let (lane, due) = split_place(key)?;
     let lane = match lane {
         [b't', 0] => Lane::Timers,
+        [b'd', 0] => Lane::Deadlines,
         [b'm', name @ .., 0] => Lane::Machine(str::from_utf8(name).ok()?.to_owned()),
         [b'w', name @ .., 0] => Lane::Destination(str::from_utf8(name).ok()?.to_owned()),
         _ => return None,

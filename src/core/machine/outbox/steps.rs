@@ -116,6 +116,9 @@ pub struct Postponement {
     /// Whether no attempt so far got a connection. Ignored before cluster version 9.
     #[prost(bool, tag = "5")]
     pub is_unsent: bool,
+    /// For a request: the HTTP status; 0 without a response.
+    #[prost(uint32, tag = "6")]
+    pub code: u32,
 }
 
 impl BatchRun<'_> {
@@ -297,11 +300,26 @@ impl BatchRun<'_> {
     }
 
     fn postpone(&mut self, postponement: &Postponement) -> Result<(), Fault> {
-        let Postponement { id, due_ms, reason, retry_after_ms, is_unsent } = postponement;
-        let is_meant =
-            |entry: &Entry| entry.kind() == Kind::Webhook && !entry.is_failed && entry.due_ms == *due_ms;
-        let Some(entry) = self.outbox().find(*id)?.filter(is_meant) else { return Ok(()) };
+        let Postponement { id, due_ms, reason, retry_after_ms, is_unsent, code } = postponement;
+        // A cancellation or a rewind changes the due time of a request, whose attempt must count even so.
+        let is_meant = |entry: &Entry| {
+            entry.kind() == Kind::Webhook
+                && !entry.is_failed
+                && (entry.due_ms == *due_ms || entry.request.is_some())
+        };
+        let Some(mut entry) = self.outbox().find(*id)?.filter(is_meant) else { return Ok(()) };
         self.outbox().remove(&entry)?;
+        if let Some(request) = &mut entry.request {
+            if *code != 0 {
+                request.last_code = *code;
+            }
+            // Only its deadline limits its attempts, so it is never kept as failed.
+            let (attempts, is_unsent) =
+                (entry.attempts.saturating_add(1), *is_unsent && !entry.is_in_doubt());
+            let due_ms = self.time_ms + RETRY_AFTER_MS_MAX.min(*retry_after_ms);
+            let entry = Entry { attempts, is_unsent, due_ms, reason: reason.clone(), ..entry };
+            return self.outbox().insert(entry).map(drop);
+        }
         let entry = self.after_failure(entry, reason.clone(), RETRY_AFTER_MS_MAX.min(*retry_after_ms));
         let is_unsent = *is_unsent && self.version >= ClusterVersion::DEFERRED_LIMITS;
         self.outbox().insert(Entry { is_unsent, ..entry }).map(drop)
@@ -353,8 +371,8 @@ fn retry(outbox: &mut Outbox, entry: Entry) -> Result<bool, Fault> {
     // The receiver has seen the id of a failed message, and would not apply it again.
     let id = if entry.kind() == Kind::Message { 0 } else { entry.id };
     let ticks = entry.ticks.map(|ticks| Ticks { refusals: 0, ..ticks });
-    // An attempt may be under way, whose failure will no longer be recorded.
-    let entry = Entry { ticks, is_unsent: false, ..entry };
+    // An attempt may be under way, whose failure will now be recorded only for a request.
+    let entry = Entry { ticks, is_unsent: entry.is_unsent && entry.request.is_some(), ..entry };
     outbox.insert(Entry { id, due_ms: 0, attempts: 0, is_failed: false, ..entry })?;
     Ok(true)
 }
@@ -373,7 +391,10 @@ fn drop_entry(outbox: &mut Outbox, entry: Entry) -> Result<bool, Fault> {
 }
 
 /// The reply to a message or webhook, if its sender asked for one.
-fn reply_to(sent: &Entry, receipt: Receipt) -> Option<Entry> {
+fn reply_to(sent: &Entry, mut receipt: Receipt) -> Option<Entry> {
+    if sent.request.is_some() {
+        receipt.response.get_or_insert_default();
+    }
     Some(Entry {
         id: sent.id,
         kind: Kind::Reply as i32,

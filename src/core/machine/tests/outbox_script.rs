@@ -53,6 +53,7 @@ pub(super) fn operation(name: &str, rest: &str) -> Option<Operation> {
                 reason: reason.to_owned(),
                 retry_after_ms,
                 is_unsent: false,
+                code: 0,
             })
         }
         "!deliver" | "!deny" => return Some(Act::Deliver(delivery(rest, name == "!deny")).into()),

@@ -123,7 +123,14 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
         "statehouse.calls.v1.Calls",
         &[(Need::OfMachine, &[], &["ReadLog", "GetFigures"]), (MONITOR, &[], &["ListHeaviestUsers"])],
     ),
-    ("statehouse.v1.Destinations", &[(ADMINISTER, &["Set", "Rotate", "Remove"], &["Compare", "List"])]),
+    (
+        "statehouse.v1.Destinations",
+        &[(
+            ADMINISTER,
+            &["Set", "SetWithRules", "Rotate", "Remove"],
+            &["Compare", "CompareWithRules", "List", "ListWithRules"],
+        )],
+    ),
     ("statehouse.v1.Backups", &[(ADMINISTER, &["Import"], &["Export", "ReadAccounts"])]),
     ("statehouse.v1.Nodes", &[(Need::OfCalls, &[], &["Status"]), (MONITOR, &[], &["Survey"])]),
     (

@@ -21,44 +21,67 @@ const TIMEOUT_MS: u64 = 30_000;
 const PAGE_MAX: usize = 100;
 
 type Changed = GrpcResult<v1::ChangeDestinationResponse>;
+type Compared = GrpcResult<v1::CompareDestinationResponse>;
 
 /// Implements the gRPC service `Destinations`.
 pub struct DestinationsService(pub Arc<ServiceContext>);
 
-#[tonic::async_trait]
-impl Destinations for DestinationsService {
-    async fn set(&self, request: Request<v1::SetDestinationRequest>) -> Changed {
-        let (destination, keep_secrets) = requested(request.into_inner());
+impl DestinationsService {
+    async fn store(&self, (destination, keep_secrets): (Destination, bool)) -> Changed {
         note_action("set", &destination.name);
-        let v1::Destination { name, origin, machines, .. } = describe(&destination);
+        let v1::Destination { name, origin, machines, secrets, .. } = describe(&destination);
+        let allowed =
+            destination.rules.as_ref().map(|it| format!(", allowing {:?}", it.allow)).unwrap_or_default();
         let (created, late_nodes) =
             self.0.node.set_destination(destination, keep_secrets).await.map_err(refused)?;
-        let secret = if created || !keep_secrets { ", with a new secret" } else { "" };
+        let secret = match (created || !keep_secrets, secrets) {
+            (false, _) => "",
+            (true, 0) => ", without a secret",
+            (true, _) => ", with a new secret",
+        };
         audit::note_details(format_args!(
-            "set the destination {name:?} to {origin}{secret}, for {machines:?}"
+            "set the destination {name:?} to {origin}{secret}, for {machines:?}{allowed}"
         ));
         Ok(Response::new(v1::ChangeDestinationResponse { created, late_nodes }))
     }
 
-    async fn compare(
-        &self,
-        request: Request<v1::SetDestinationRequest>,
-    ) -> GrpcResult<v1::CompareDestinationResponse> {
-        let (new, keep_secrets) = requested(request.into_inner());
+    async fn differences(&self, (new, keep_secrets): (Destination, bool)) -> Compared {
         let Some(stored) = self.0.node.replaced_destination(&new).await.map_err(refused)? else {
             return Ok(Response::new(v1::CompareDestinationResponse::default()));
         };
+        let is_same_secret =
+            new.secrets.first().map_or(stored.secrets.is_empty(), |secret| stored.secrets.contains(secret));
         let parts = [
             ("url", stored.url == new.url),
             ("machines", stored.machines == new.machines),
             ("headers", stored.headers == new.headers),
-            ("secret", keep_secrets || new.secrets.iter().all(|secret| stored.secrets.contains(secret))),
+            ("secret", keep_secrets || is_same_secret),
             ("timeout", stored.timeout_ms == new.timeout_ms),
+            ("rules", stored.rules == new.rules),
         ];
         let differences = parts.iter().filter(|(_, is_equal)| !is_equal).map(|(part, _)| part.to_string());
-        // The record has a secret of 24 bytes or more, so its digest gives nothing away.
+        // The record has a secret or a salt, so its digest gives nothing away.
         let version = Digest::of(&stored.encode_to_vec()).to_string();
         Ok(Response::new(v1::CompareDestinationResponse { version, differences: differences.collect() }))
+    }
+}
+
+#[tonic::async_trait]
+impl Destinations for DestinationsService {
+    async fn set(&self, request: Request<v1::SetDestinationRequest>) -> Changed {
+        self.store(requested(request.into_inner())).await
+    }
+
+    async fn set_with_rules(&self, request: Request<v1::DestinationWithRules>) -> Changed {
+        self.store(requested_with_rules(request.into_inner())).await
+    }
+
+    async fn compare(&self, request: Request<v1::SetDestinationRequest>) -> Compared {
+        self.differences(requested(request.into_inner())).await
+    }
+
+    async fn compare_with_rules(&self, request: Request<v1::DestinationWithRules>) -> Compared {
+        self.differences(requested_with_rules(request.into_inner())).await
     }
 
     async fn rotate(&self, request: Request<v1::RotateDestinationRequest>) -> Changed {
@@ -80,11 +103,23 @@ impl Destinations for DestinationsService {
         &self,
         request: Request<v1::ListDestinationsRequest>,
     ) -> GrpcResult<v1::ListDestinationsResponse> {
+        Ok(self.list_with_rules(request).await?.map(|listed| listed.page.unwrap_or_default()))
+    }
+
+    async fn list_with_rules(
+        &self,
+        request: Request<v1::ListDestinationsRequest>,
+    ) -> GrpcResult<v1::ListWithRulesResponse> {
         let v1::ListDestinationsRequest { limit, after } = request.into_inner();
         let all = self.0.node.destinations().await.map_err(refused)?;
         let (listed, more) = page(all, Some(&after), limit, PAGE_MAX, |destination| &destination.name);
         let destinations = listed.iter().map(|destination| describe(destination)).collect();
-        Ok(Response::new(v1::ListDestinationsResponse { destinations, more }))
+        let rules = listed
+            .iter()
+            .filter_map(|it| Some((it.name.clone(), v1::RequestRules::from(it.rules.clone()?))))
+            .collect();
+        let page = Some(v1::ListDestinationsResponse { destinations, more });
+        Ok(Response::new(v1::ListWithRulesResponse { page, rules }))
     }
 }
 
@@ -100,8 +135,15 @@ fn requested(request: v1::SetDestinationRequest) -> (Destination, bool) {
         headers: headers.into_iter().map(header).collect(),
         machines,
         timeout_ms: if timeout_ms == 0 { TIMEOUT_MS } else { timeout_ms },
+        ..Destination::default()
     };
     (destination, keep_secrets)
+}
+
+fn requested_with_rules(request: v1::DestinationWithRules) -> (Destination, bool) {
+    let (mut destination, keep_secrets) = requested(request.destination.unwrap_or_default());
+    destination.secrets.retain(|secret| !secret.is_empty());
+    (Destination { rules: request.rules.map(Into::into), ..destination }, keep_secrets)
 }
 
 /// Notes a request in the audit log. An invalid name is left out, because it may be a URL in the wrong place.

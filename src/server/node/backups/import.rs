@@ -408,8 +408,9 @@ impl Backups {
 
     /// Adds a destination with its secrets, unless the cluster has one of that name.
     async fn import_destination(&self, requester: &Requester, record: Bytes) -> Result<(), Error> {
-        self.catalog.check_version(ClusterVersion::MESSAGES, "destinations").await?;
         let destination = Destination::decode(record).map_err(malformed)?;
+        let (version, feature) = destination.needed_version();
+        self.catalog.check_version(version, feature).await?;
         self.router.confirm_catalog().await?;
         if self.catalog.load().destinations.contains_key(destination.name.as_str()) {
             let text =

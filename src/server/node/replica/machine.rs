@@ -152,6 +152,7 @@ impl OpenMachine {
         let describe = |(lane, reason): (Lane, String)| {
             let (kind, target) = match lane {
                 Lane::Timers => (EntryKind::Timer, String::new()),
+                Lane::Deadlines => (EntryKind::Webhook, String::new()),
                 Lane::Machine(name) => (EntryKind::Message, name),
                 Lane::Destination(name) => (EntryKind::Webhook, name),
             };

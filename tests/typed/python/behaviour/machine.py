@@ -261,3 +261,26 @@ def by_key(cursor: str, reverse: bool) -> IdPage:
 def by_rank(cursor: str, reverse: bool) -> IdPage:
     page = tickets.by("rank").page(limit=2, cursor=cursor, end=100, reverse=reverse)
     return IdPage([key for key, _ in page.rows], page.cursor)
+
+
+@task
+def charged(ctx: Context) -> None:
+    outcome, response = ctx.outcome, ctx.response
+    assert outcome
+    assert response
+    etag, cut = response.headers.get("etag", ""), "cut" * response.is_cut
+    notes.insert(f"{outcome.status.name.lower()}|{outcome.code}|{etag}|{cut}|{outcome.text}")
+
+
+@command(refuses=False)
+def charge(ctx: Context, id: str, ms: U64) -> U64:
+    return ctx.request(
+        "billing",
+        "POST",
+        ["charges", id],
+        query={"for": id, "absent": None},
+        headers=[("idempotency-key", "k")],
+        form={"note": id, "cents": 5},
+        deadline=ms / 1000,
+        reply=call(charged),
+    )

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import machine
-from statehouse import UnknownLeaseError
+from statehouse import Status, UnknownLeaseError
 from statehouse.testing import CrashError, Host, RefusedError
 
 FILES = [Path(os.environ["BEHAVIOUR_CASES"]), Path(os.environ["BEHAVIOUR_CASES"]).with_name("host.txt")]
@@ -26,6 +26,11 @@ def result_of(host: Host, action: str) -> str:
     if kind == "user":
         name, roles, claims = re.split(r" ?--\w+ ", request)
         host.user, host.roles, host.claims = name or None, roles.split(","), json.loads(claims)
+        return "ok"
+    if kind == "settle":
+        id, *options, name, value, status, code, body = re.split("[ :]", request)
+        is_cut = "--cut" in options
+        host.end(int(id), Status[status.upper()], int(code), body, headers={name: value}, is_cut=is_cut)
         return "ok"
     if kind == "grant":
         return str(host.grant(int(request) / 1000))

@@ -19,6 +19,12 @@ const VERBS = {
     const [name, roles, claims] = text.split(/ ?--\w+ /);
     Object.assign(host, { user: name || undefined, roles: roles.split(","), claims: JSON.parse(claims) });
   },
+  settle(host, text) {
+    const words = text.split(/[ :]/);
+    const [name, value, status, code, body] = words.slice(-5);
+    const isCut = words.includes("--cut");
+    host.settle(BigInt(words[0]), { status, code: Number(code), body, headers: { [name]: value }, isCut });
+  },
   outbox: (host) =>
     `[${host.outbox.map((entry) => `${entry.id}:${entry.isFailed ? "failed" : entry.attempts}`).join(" ")}]`,
 };

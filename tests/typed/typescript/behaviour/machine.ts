@@ -204,3 +204,23 @@ export const byRank = query(paged, ({ cursor, reverse }) => {
   const { rows, next } = tickets.by("rank").page(cursor, 2, { end: 100, reverse });
   return { rows: rows.map(([id]) => id), next };
 });
+
+export const charged = task({}, (_, { outcome, response }) => {
+  const [etag, cut] = [response?.headers.get("etag"), response?.isCut ? "cut" : ""];
+  notes.insert([outcome?.status, outcome?.code, etag, cut, outcome?.text].join("|"));
+});
+
+export const charge = command({ args: { id: t.string, ms: t.u64 }, returns: t.u64 }, ({ id, ms }, context) =>
+  context.request(
+    "billing",
+    {
+      method: "POST",
+      path: ["charges", id],
+      query: { for: id, absent: undefined },
+      headers: [["idempotency-key", "k"]],
+      form: { note: id, cents: 5 },
+      deadlineMs: ms,
+    },
+    charged.with(),
+  ),
+);

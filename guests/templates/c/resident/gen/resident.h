@@ -89,6 +89,55 @@ typedef struct {
   size_t len;
 } resident_list_string_t;
 
+// As in `messages`.
+typedef uint8_t statehouse_machine_requests_failure_t;
+
+#define STATEHOUSE_MACHINE_REQUESTS_FAILURE_OUTBOX_FULL 0
+#define STATEHOUSE_MACHINE_REQUESTS_FAILURE_TOO_LARGE 1
+#define STATEHOUSE_MACHINE_REQUESTS_FAILURE_TOO_FAR 2
+#define STATEHOUSE_MACHINE_REQUESTS_FAILURE_BAD_NAME 3
+
+typedef struct {
+  resident_string_t f0;
+  resident_string_t f1;
+} resident_tuple2_string_string_t;
+
+typedef struct {
+  resident_tuple2_string_string_t *ptr;
+  size_t len;
+} resident_list_tuple2_string_string_t;
+
+typedef struct statehouse_machine_requests_request_t {
+  resident_string_t   method;
+  // The segments of the path. The host encodes them, and the query.
+  resident_list_string_t   path;
+  resident_list_tuple2_string_string_t   query;
+  resident_list_tuple2_string_string_t   headers;
+  resident_list_u8_t   body;
+  // The time for all attempts, counted from now.
+  uint64_t   deadline_ms;
+} statehouse_machine_requests_request_t;
+
+typedef struct statehouse_machine_requests_response_t {
+  // The names are distinct, and in lower case. There are none without a final response.
+  resident_list_tuple2_string_string_t   headers;
+  // Whether the body or the headers exceeded their limit. The status is then never `answered`.
+  bool   is_cut;
+} statehouse_machine_requests_response_t;
+
+typedef struct {
+  bool is_err;
+  union {
+    uint64_t ok;
+    statehouse_machine_requests_failure_t err;
+  } val;
+} statehouse_machine_requests_result_u64_failure_t;
+
+typedef struct {
+  bool is_some;
+  statehouse_machine_requests_response_t val;
+} statehouse_machine_requests_option_response_t;
+
 typedef uint8_t statehouse_machine_events_kind_t;
 
 #define STATEHOUSE_MACHINE_EVENTS_KIND_PUT 0
@@ -228,6 +277,7 @@ extern bool statehouse_machine_identity_user(resident_string_t *ret);
 // at once, unless the timer repeats.
 extern bool statehouse_machine_messages_schedule(resident_list_u8_t *command, uint64_t at_ms, uint64_t interval_ms, uint64_t *ret, statehouse_machine_messages_failure_t *err);
 // Deletes a timer. Returns false if there is none with this id, for example because it has fired.
+// With the id of a waiting request, it ends the attempts. The request's reply still runs.
 extern bool statehouse_machine_messages_cancel(uint64_t timer);
 // Sends a command to a machine, exactly once and in the order of sending. When it has ended, this machine receives
 // the command `reply`, like that of a timer. Without `reply`, a message that is not answered is kept as failed.
@@ -247,6 +297,13 @@ extern void statehouse_machine_profile_roles(resident_list_string_t *ret);
 // Returns a JSON object of at most 12 KiB: those claims of an end user's token that the operator has listed for its
 // issuer. It is `{}` for all other callers.
 extern void statehouse_machine_profile_claims(resident_string_t *ret);
+
+// Imported Functions from `statehouse:machine/requests@0.1.0`
+// Sends a request, possibly more than once. When it has ended, this machine receives the command `reply`.
+// It traps in a query.
+extern bool statehouse_machine_requests_start(resident_string_t *destination, statehouse_machine_requests_request_t *request, resident_list_u8_t *reply, uint64_t *ret, statehouse_machine_requests_failure_t *err);
+// Returns the rest of the outcome, if the current command is the `reply` of a request.
+extern bool statehouse_machine_requests_current_response(statehouse_machine_requests_response_t *ret);
 
 // Imported Functions from `statehouse:machine/snapshot-stream@0.1.0`
 // Appends a chunk of at most 1 MiB. A snapshot can have any number of chunks.
@@ -295,6 +352,18 @@ void resident_option_u64_free(resident_option_u64_t *ptr);
 void statehouse_machine_messages_option_outcome_free(statehouse_machine_messages_option_outcome_t *ptr);
 
 void resident_list_string_free(resident_list_string_t *ptr);
+
+void resident_tuple2_string_string_free(resident_tuple2_string_string_t *ptr);
+
+void resident_list_tuple2_string_string_free(resident_list_tuple2_string_string_t *ptr);
+
+void statehouse_machine_requests_request_free(statehouse_machine_requests_request_t *ptr);
+
+void statehouse_machine_requests_response_free(statehouse_machine_requests_response_t *ptr);
+
+void statehouse_machine_requests_result_u64_failure_free(statehouse_machine_requests_result_u64_failure_t *ptr);
+
+void statehouse_machine_requests_option_response_free(statehouse_machine_requests_option_response_t *ptr);
 
 void statehouse_machine_leases_result_u64_failure_free(statehouse_machine_leases_result_u64_failure_t *ptr);
 

@@ -39,6 +39,14 @@ extern void __wasm_import_statehouse_machine_profile_roles(uint8_t *);
 __attribute__((__import_module__("statehouse:machine/profile@0.1.0"), __import_name__("claims")))
 extern void __wasm_import_statehouse_machine_profile_claims(uint8_t *);
 
+// Imported Functions from `statehouse:machine/requests@0.1.0`
+
+__attribute__((__import_module__("statehouse:machine/requests@0.1.0"), __import_name__("start")))
+extern void __wasm_import_statehouse_machine_requests_start(uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, uint8_t *, size_t, int64_t, uint8_t *, size_t, uint8_t *);
+
+__attribute__((__import_module__("statehouse:machine/requests@0.1.0"), __import_name__("current-response")))
+extern void __wasm_import_statehouse_machine_requests_current_response(uint8_t *);
+
 // Imported Functions from `statehouse:machine/store@0.1.0`
 
 __attribute__((__import_module__("statehouse:machine/store@0.1.0"), __import_name__("get")))
@@ -203,6 +211,46 @@ void stored_list_string_free(stored_list_string_t *ptr) {
       stored_string_free(&list_ptr[i]);
     }
     free(list_ptr);
+  }
+}
+
+void stored_tuple2_string_string_free(stored_tuple2_string_string_t *ptr) {
+  stored_string_free(&ptr->f0);
+  stored_string_free(&ptr->f1);
+}
+
+void stored_list_tuple2_string_string_free(stored_list_tuple2_string_string_t *ptr) {
+  size_t list_len = ptr->len;
+  if (list_len > 0) {
+    stored_tuple2_string_string_t *list_ptr = ptr->ptr;
+    for (size_t i = 0; i < list_len; i++) {
+      stored_tuple2_string_string_free(&list_ptr[i]);
+    }
+    free(list_ptr);
+  }
+}
+
+void statehouse_machine_requests_request_free(statehouse_machine_requests_request_t *ptr) {
+  stored_string_free(&ptr->method);
+  stored_list_string_free(&ptr->path);
+  stored_list_tuple2_string_string_free(&ptr->query);
+  stored_list_tuple2_string_string_free(&ptr->headers);
+  stored_list_u8_free(&ptr->body);
+}
+
+void statehouse_machine_requests_response_free(statehouse_machine_requests_response_t *ptr) {
+  stored_list_tuple2_string_string_free(&ptr->headers);
+}
+
+void statehouse_machine_requests_result_u64_failure_free(statehouse_machine_requests_result_u64_failure_t *ptr) {
+  if (!ptr->is_err) {
+  } else {
+  }
+}
+
+void statehouse_machine_requests_option_response_free(statehouse_machine_requests_option_response_t *ptr) {
+  if (ptr->is_some) {
+    statehouse_machine_requests_response_free(&ptr->val);
   }
 }
 
@@ -556,6 +604,57 @@ void statehouse_machine_profile_claims(stored_string_t *ret) {
   uint8_t *ptr = (uint8_t *) &ret_area;
   __wasm_import_statehouse_machine_profile_claims(ptr);
   *ret = (stored_string_t) { (uint8_t*)(*((uint8_t **) (ptr + 0))), (*((size_t*) (ptr + sizeof(void*)))) };
+}
+
+bool statehouse_machine_requests_start(stored_string_t *destination, statehouse_machine_requests_request_t *request, stored_list_u8_t *reply, uint64_t *ret, statehouse_machine_requests_failure_t *err) {
+  __attribute__((__aligned__(8)))
+  uint8_t ret_area[16];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_statehouse_machine_requests_start((uint8_t *) (*destination).ptr, (*destination).len, (uint8_t *) ((*request).method).ptr, ((*request).method).len, (uint8_t *) ((*request).path).ptr, ((*request).path).len, (uint8_t *) ((*request).query).ptr, ((*request).query).len, (uint8_t *) ((*request).headers).ptr, ((*request).headers).len, (uint8_t *) ((*request).body).ptr, ((*request).body).len, (int64_t) ((*request).deadline_ms), (uint8_t *) (*reply).ptr, (*reply).len, ptr);
+  statehouse_machine_requests_result_u64_failure_t result;
+  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
+    case 0: {
+      result.is_err = false;
+      result.val.ok = (uint64_t) (*((int64_t*) (ptr + 8)));
+      break;
+    }
+    case 1: {
+      result.is_err = true;
+      result.val.err = (int32_t) *((uint8_t*) (ptr + 8));
+      break;
+    }
+  }
+  if (!result.is_err) {
+    *ret = result.val.ok;
+    return 1;
+  } else {
+    *err = result.val.err;
+    return 0;
+  }
+}
+
+bool statehouse_machine_requests_current_response(statehouse_machine_requests_response_t *ret) {
+  __attribute__((__aligned__(sizeof(void*))))
+  uint8_t ret_area[(4*sizeof(void*))];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_statehouse_machine_requests_current_response(ptr);
+  statehouse_machine_requests_option_response_t option;
+  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
+    case 0: {
+      option.is_some = false;
+      break;
+    }
+    case 1: {
+      option.is_some = true;
+      option.val = (statehouse_machine_requests_response_t) {
+        (stored_list_tuple2_string_string_t) (stored_list_tuple2_string_string_t) { (stored_tuple2_string_string_t*)(*((uint8_t **) (ptr + sizeof(void*)))), (*((size_t*) (ptr + (2*sizeof(void*))))) },
+        (bool) (int32_t) *((uint8_t*) (ptr + (3*sizeof(void*)))),
+      };
+      break;
+    }
+  }
+  *ret = option.val;
+  return option.is_some;
 }
 
 bool statehouse_machine_store_get(stored_list_u8_t *key, stored_list_u8_t *ret) {

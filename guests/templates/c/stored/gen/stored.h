@@ -89,6 +89,55 @@ typedef struct {
   size_t len;
 } stored_list_string_t;
 
+// As in `messages`.
+typedef uint8_t statehouse_machine_requests_failure_t;
+
+#define STATEHOUSE_MACHINE_REQUESTS_FAILURE_OUTBOX_FULL 0
+#define STATEHOUSE_MACHINE_REQUESTS_FAILURE_TOO_LARGE 1
+#define STATEHOUSE_MACHINE_REQUESTS_FAILURE_TOO_FAR 2
+#define STATEHOUSE_MACHINE_REQUESTS_FAILURE_BAD_NAME 3
+
+typedef struct {
+  stored_string_t f0;
+  stored_string_t f1;
+} stored_tuple2_string_string_t;
+
+typedef struct {
+  stored_tuple2_string_string_t *ptr;
+  size_t len;
+} stored_list_tuple2_string_string_t;
+
+typedef struct statehouse_machine_requests_request_t {
+  stored_string_t   method;
+  // The segments of the path. The host encodes them, and the query.
+  stored_list_string_t   path;
+  stored_list_tuple2_string_string_t   query;
+  stored_list_tuple2_string_string_t   headers;
+  stored_list_u8_t   body;
+  // The time for all attempts, counted from now.
+  uint64_t   deadline_ms;
+} statehouse_machine_requests_request_t;
+
+typedef struct statehouse_machine_requests_response_t {
+  // The names are distinct, and in lower case. There are none without a final response.
+  stored_list_tuple2_string_string_t   headers;
+  // Whether the body or the headers exceeded their limit. The status is then never `answered`.
+  bool   is_cut;
+} statehouse_machine_requests_response_t;
+
+typedef struct {
+  bool is_err;
+  union {
+    uint64_t ok;
+    statehouse_machine_requests_failure_t err;
+  } val;
+} statehouse_machine_requests_result_u64_failure_t;
+
+typedef struct {
+  bool is_some;
+  statehouse_machine_requests_response_t val;
+} statehouse_machine_requests_option_response_t;
+
 typedef struct statehouse_machine_store_pair_t {
   stored_list_u8_t   key;
   stored_list_u8_t   value;
@@ -236,6 +285,7 @@ extern bool statehouse_machine_identity_user(stored_string_t *ret);
 // at once, unless the timer repeats.
 extern bool statehouse_machine_messages_schedule(stored_list_u8_t *command, uint64_t at_ms, uint64_t interval_ms, uint64_t *ret, statehouse_machine_messages_failure_t *err);
 // Deletes a timer. Returns false if there is none with this id, for example because it has fired.
+// With the id of a waiting request, it ends the attempts. The request's reply still runs.
 extern bool statehouse_machine_messages_cancel(uint64_t timer);
 // Sends a command to a machine, exactly once and in the order of sending. When it has ended, this machine receives
 // the command `reply`, like that of a timer. Without `reply`, a message that is not answered is kept as failed.
@@ -255,6 +305,13 @@ extern void statehouse_machine_profile_roles(stored_list_string_t *ret);
 // Returns a JSON object of at most 12 KiB: those claims of an end user's token that the operator has listed for its
 // issuer. It is `{}` for all other callers.
 extern void statehouse_machine_profile_claims(stored_string_t *ret);
+
+// Imported Functions from `statehouse:machine/requests@0.1.0`
+// Sends a request, possibly more than once. When it has ended, this machine receives the command `reply`.
+// It traps in a query.
+extern bool statehouse_machine_requests_start(stored_string_t *destination, statehouse_machine_requests_request_t *request, stored_list_u8_t *reply, uint64_t *ret, statehouse_machine_requests_failure_t *err);
+// Returns the rest of the outcome, if the current command is the `reply` of a request.
+extern bool statehouse_machine_requests_current_response(statehouse_machine_requests_response_t *ret);
 
 // Imported Functions from `statehouse:machine/store@0.1.0`
 extern bool statehouse_machine_store_get(stored_list_u8_t *key, stored_list_u8_t *ret);
@@ -306,6 +363,18 @@ void stored_option_u64_free(stored_option_u64_t *ptr);
 void statehouse_machine_messages_option_outcome_free(statehouse_machine_messages_option_outcome_t *ptr);
 
 void stored_list_string_free(stored_list_string_t *ptr);
+
+void stored_tuple2_string_string_free(stored_tuple2_string_string_t *ptr);
+
+void stored_list_tuple2_string_string_free(stored_list_tuple2_string_string_t *ptr);
+
+void statehouse_machine_requests_request_free(statehouse_machine_requests_request_t *ptr);
+
+void statehouse_machine_requests_response_free(statehouse_machine_requests_response_t *ptr);
+
+void statehouse_machine_requests_result_u64_failure_free(statehouse_machine_requests_result_u64_failure_t *ptr);
+
+void statehouse_machine_requests_option_response_free(statehouse_machine_requests_option_response_t *ptr);
 
 void statehouse_machine_store_pair_free(statehouse_machine_store_pair_t *ptr);
 

@@ -11,7 +11,7 @@ use crate::machine::apply::Note;
 use crate::machine::call::{LogLevel, LogLine};
 use crate::machine::event::{Event, EventKind};
 use crate::machine::guest::Input;
-use crate::machine::outbox::{self, Entry, Kind, Origin};
+use crate::machine::outbox::{self, Entry, HttpRequest, Kind, Origin};
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::view::{Table, View};
 use crate::tables::Description;
@@ -211,7 +211,7 @@ type EntryChange = (u64, Option<Entry>);
 fn compare_entries(old: &EntryChange, new: &EntryChange, fields: &mut Fields) -> Option<bool> {
     let (Some(old), Some(new)) = (&old.1, &new.1) else { return (old == new).then_some(false) };
     let terms = |entry: &Entry| (entry.kind, entry.due_ms, entry.interval_ms, entry.reply.is_some());
-    (terms(old) == terms(new) && old.target == new.target).then(|| {
+    (terms(old) == terms(new) && old.target == new.target && old.request == new.request).then(|| {
         let replies = [old, new].map(|entry| entry.reply.as_deref().unwrap_or_default());
         fields.add(&old.payload, &new.payload) | fields.add(replies[0], replies[1])
     })
@@ -219,6 +219,9 @@ fn compare_entries(old: &EntryChange, new: &EntryChange, fields: &mut Fields) ->
 
 fn entry_text((id, entry): &EntryChange) -> String {
     let Some(entry) = entry else { return format!("cancels timer {id}") };
+    if let Some(request) = &entry.request {
+        return request_text(entry, request);
+    }
     let terms = match entry.kind() {
         Kind::Timer if entry.interval_ms > 0 => format!("every {} ms", entry.interval_ms),
         Kind::Timer => format!("in {} ms", entry.due_ms.saturating_sub(entry.created_ms)),
@@ -226,6 +229,21 @@ fn entry_text((id, entry): &EntryChange) -> String {
     };
     let reply = entry.reply.as_ref().map(|reply| format!(", then {}", quote(reply))).unwrap_or_default();
     format!("{} {terms}: {}{reply}", entry.kind().name(), quote(&entry.payload))
+}
+
+fn request_text(entry: &Entry, request: &HttpRequest) -> String {
+    if request.is_cancelled {
+        return format!("cancels request {}", entry.id);
+    }
+    let headers = Vec::from_iter(request.headers.iter().map(|it| format!("{}: {}", it.name, it.value)));
+    format!(
+        "request to {} within {} ms: {} [{}], then {}",
+        entry.target,
+        request.deadline_ms.saturating_sub(entry.created_ms),
+        quote(&entry.shown_payload()),
+        quote(headers.join(", ").as_bytes()),
+        quote(entry.reply.as_deref().unwrap_or_default())
+    )
 }
 
 fn event_text(event: &Event) -> String {

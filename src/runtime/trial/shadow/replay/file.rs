@@ -19,7 +19,7 @@ use super::{Excerpt, GuestProfile, RecordedInput, Replay, UsedLease};
 use crate::id::Index;
 use crate::machine::batch::{AppliedState, Batch};
 use crate::machine::guest::{Input, World};
-use crate::machine::outbox::{Origin, Receipt, Status};
+use crate::machine::outbox::{Field, HttpResponse, Origin, Receipt, Status};
 use crate::machine::outcome::{Context, HostCode, Outcome, Refusal};
 use crate::machine::principal::{self, CallerKind, Principal};
 use crate::machine::view::{Span, Table};
@@ -184,7 +184,20 @@ enum OutcomeField {
 enum OriginField {
     Timer(Decimal),
     Machine(String),
-    Reply { id: Decimal, status: String, code: u32, body: Blob },
+    Reply {
+        id: Decimal,
+        status: String,
+        code: u32,
+        body: Blob,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        response: Option<ResponseField>,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+struct ResponseField {
+    headers: Vec<(String, String)>,
+    is_cut: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -313,6 +326,10 @@ impl InputLine {
                 status: case_name(receipt.status()),
                 code: receipt.code,
                 body: Blob(receipt.body.clone()),
+                response: receipt
+                    .response
+                    .as_ref()
+                    .map(|it| ResponseField { headers: Field::pairs(&it.headers), is_cut: it.is_cut }),
             }),
         };
         let outcome = match recorded.outcome.clone() {
@@ -347,11 +364,13 @@ impl InputLine {
             None => Origin::Other,
             Some(OriginField::Timer(id)) => Origin::Timer(id.0),
             Some(OriginField::Machine(name)) => Origin::Machine(name),
-            Some(OriginField::Reply { id, status, code, body }) => {
+            Some(OriginField::Reply { id, status, code, body, response }) => {
                 let mut statuses = (0..).map_while(|number| Status::try_from(number).ok());
                 let known = statuses.find(|known| case_name(known) == status);
                 let status = known.ok_or_else(|| format!("{status:?} is not the status of a reply"))?;
-                Origin::Reply(Receipt { code, ..Receipt::new(id.0, status, body.0) })
+                let response = response
+                    .map(|it| Box::new(HttpResponse { headers: Field::list(it.headers), is_cut: it.is_cut }));
+                Origin::Reply(Receipt { code, response, ..Receipt::new(id.0, status, body.0) })
             }
         };
         let outcome = match self.outcome {

@@ -1,7 +1,7 @@
 //! The HTTP request of a webhook, signed by the Standard Webhooks convention, and the meaning of its
 //! response.
 //!
-//! Promises: contacts only the destination's URL, or the proxy that the environment names, and follows no
+//! Promises: contacts only the destination's host, or the proxy that the environment names, and follows no
 //! redirect. Reasons never contain the URL, which may have a secret.
 
 use std::time::{Duration, UNIX_EPOCH};
@@ -10,16 +10,23 @@ use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
-use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
-use reqwest::{Client, ClientBuilder, Response, StatusCode};
+use reqwest::header::{HeaderMap, RETRY_AFTER};
+use reqwest::{Client, ClientBuilder, Method, Response, StatusCode, Url};
 
-use super::masking::{self, SECRET_BYTES_MAX};
+use super::masking::{Mask, SECRET_BYTES_MAX};
 use super::throttle::Condition;
 use crate::catalog::Destination;
 use crate::error::Error;
 use crate::http_client::{self, is_local};
-use crate::machine::outbox::{RESPONSE_BYTES_MAX, Status};
+use crate::machine::outbox::{
+    Entry, Field, HttpRequest, HttpResponse, RESPONSE_BYTES_MAX, RequestRules, Status,
+};
 use crate::node::cluster_clock::ClusterClock;
+
+/// The most bytes of a response's headers that reach the machine.
+const HEADER_BYTES_MAX: usize = 16 << 10;
+/// The headers of a response that may have credentials which the masking does not know.
+const WITHHELD_HEADERS: [&str; 3] = ["authorization", "proxy-authorization", "set-cookie"];
 
 /// The result of one request.
 pub(super) struct Attempt {
@@ -34,9 +41,10 @@ pub(super) enum Reach {
     /// There was no connection, so the request has certainly not arrived.
     Unsent,
     /// A later attempt may succeed. The destination asked for a pause of at least `retry_after_ms`.
-    Failed { retry_after_ms: u64 },
+    /// `code` is 0 without a complete response.
+    Failed { retry_after_ms: u64, code: u16 },
     /// The destination gave a final response.
-    Ended { status: Status, code: u16, body: Bytes },
+    Ended { status: Status, code: u16, body: Bytes, response: HttpResponse },
 }
 
 /// The clients for all destinations.
@@ -56,40 +64,88 @@ impl Clients {
         })
     }
 
-    /// Posts `body`, with `id` as its key against duplicates.
+    /// Sends a webhook or a request, which must be within the destination's bounds. `id` is its key against
+    /// duplicates.
     pub async fn post(
         &self,
         destination: &Destination,
         id: &str,
-        body: Bytes,
+        entry: &Entry,
         clock: &ClusterClock,
     ) -> Attempt {
-        let timestamp = (clock.wall_ms() / 1_000).to_string();
-        let signature = sign(&destination.secrets, id, &timestamp, &body);
         let client = if is_local(&destination.url) { &self.local } else { &self.remote };
-        let mut request =
-            client.post(&destination.url).timeout(Duration::from_millis(destination.timeout_ms));
-        if !destination.headers.iter().any(|header| CONTENT_TYPE == header.name.as_str()) {
-            request = request.header(CONTENT_TYPE, "application/json");
-        }
-        for header in &destination.headers {
-            request = request.header(&header.name, &header.value);
-        }
-        let request = request
-            .header("webhook-id", id)
-            .header("webhook-timestamp", timestamp)
-            .header("webhook-signature", signature)
-            .header("idempotency-key", id);
-        let attempt = match request.body(body).send().await {
-            Ok(response) => read(response, destination, clock).await,
+        let builder = match entry.request.as_deref().map(|request| route(destination, request)) {
+            None => client.post(&destination.url),
+            Some(Some((method, url))) => client.request(method, url),
+            Some(None) => {
+                let reason = "the request has no valid URL; please report this bug".into();
+                return Attempt { reach: Reach::Unsent, condition: Condition::Working, reason };
+            }
+        };
+        let headers = request_headers(destination, id, entry, clock.wall_ms());
+        let builder = headers.into_iter().fold(builder, |builder, (name, value)| builder.header(name, value));
+        let builder = builder.timeout(Duration::from_millis(destination.timeout_ms));
+        let rules = destination.rules.as_ref().filter(|_| entry.request.is_some());
+        let attempt = match builder.body(entry.payload.clone()).send().await {
+            Ok(response) => read(response, destination, rules, clock).await,
             Err(why) => Err(why),
         };
         attempt.unwrap_or_else(|why| Attempt {
-            reach: if why.is_connect() { Reach::Unsent } else { Reach::Failed { retry_after_ms: 0 } },
+            reach: if why.is_connect() {
+                Reach::Unsent
+            } else {
+                Reach::Failed { retry_after_ms: 0, code: 0 }
+            },
             condition: Condition::Silent,
             reason: reason_of(why, destination),
         })
     }
+}
+
+/// The method and URL of a request. It sets the URL's parts, because joining URLs could replace the host.
+fn route(destination: &Destination, request: &HttpRequest) -> Option<(Method, Url)> {
+    let mut url = Url::parse(&destination.url).ok()?;
+    if !request.path.is_empty() {
+        let path = format!("{}{}", url.path().trim_end_matches('/'), request.encoded_path());
+        url.set_path(&path);
+    }
+    if !request.query.is_empty() {
+        let own = url.query().map(|own| format!("{own}&")).unwrap_or_default();
+        url.set_query(Some(&(own + &request.encoded_query())));
+    }
+    Some((request.method.parse().ok()?, url))
+}
+
+/// The destination's headers, then the machine's, then the node's. None replaces an earlier one.
+fn request_headers<'a>(
+    destination: &'a Destination,
+    id: &str,
+    entry: &'a Entry,
+    now_ms: u64,
+) -> Vec<(&'a str, String)> {
+    let request = entry.request.as_deref();
+    let mut defaults = vec![("idempotency-key", id.to_owned())];
+    if request.is_none() || !entry.payload.is_empty() {
+        defaults.push(("content-type", "application/json".into()));
+    } else if request.is_some_and(|it| matches!(it.method.as_str(), "POST" | "PUT" | "PATCH")) {
+        // Some servers respond with 411 otherwise.
+        defaults.push(("content-length", "0".into()));
+    }
+    let timestamp = (now_ms / 1_000).to_string();
+    if !destination.secrets.is_empty() {
+        defaults.push(("webhook-signature", sign(&destination.secrets, id, &timestamp, &entry.payload)));
+    }
+    if request.is_none() || !destination.secrets.is_empty() {
+        defaults.extend([("webhook-id", id.to_owned()), ("webhook-timestamp", timestamp)]);
+    }
+    let mut headers =
+        Vec::from_iter(destination.headers.iter().map(|it| (it.name.as_str(), it.value.clone())));
+    let given = request.into_iter().flat_map(|it| &it.headers).map(|it| (it.name.as_str(), it.value.clone()));
+    for mut later in [Vec::from_iter(given), defaults] {
+        later.retain(|(name, _)| !headers.iter().any(|(earlier, _)| earlier.eq_ignore_ascii_case(name)));
+        headers.append(&mut later);
+    }
+    headers
 }
 
 fn client(builder: impl Fn() -> ClientBuilder) -> Result<Client, Error> {
@@ -114,41 +170,69 @@ fn sign(secrets: &[Vec<u8>], id: &str, timestamp: &str, body: &[u8]) -> String {
     secrets.iter().map(signature).collect::<Vec<_>>().join(" ")
 }
 
+/// Reads the response to a request under its `rules`, or else that to a webhook.
 async fn read(
     mut response: Response,
     destination: &Destination,
+    rules: Option<&RequestRules>,
     clock: &ClusterClock,
 ) -> reqwest::Result<Attempt> {
     let code = response.status();
     let asked = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
     let retry_after_ms = asked.and_then(|value| retry_after_ms(value, clock.wall_ms())).unwrap_or(0);
     let condition = match code.as_u16() {
-        410 => Condition::Gone,
+        // To a request, it speaks of one resource.
+        410 if rules.is_none() => Condition::Gone,
         429 | 502..=504 => Condition::Overloaded(retry_after_ms),
         500..=599 if retry_after_ms > 0 => Condition::Overloaded(retry_after_ms),
         _ => Condition::Working,
     };
     let reason = format!("the destination responded with {code}");
-    if is_temporary(code) {
-        return Ok(Attempt { reach: Reach::Failed { retry_after_ms }, condition, reason });
+    if rules.map_or(is_temporary(code), |rules| rules.retries(code.as_u16())) {
+        return Ok(Attempt {
+            reach: Reach::Failed { retry_after_ms, code: code.as_u16() },
+            condition,
+            reason,
+        });
     }
+    let kept_bytes = rules.map_or(RESPONSE_BYTES_MAX, RequestRules::response_bytes_max);
     // A secret may begin just before the end of the part that is kept.
-    let (mut body, bytes_max) = (BytesMut::new(), RESPONSE_BYTES_MAX + SECRET_BYTES_MAX);
+    let (mut body, bytes_max) = (BytesMut::new(), kept_bytes + SECRET_BYTES_MAX);
     while body.len() < bytes_max
         && let Some(chunk) = response.chunk().await?
     {
         body.extend_from_slice(&chunk[..chunk.len().min(bytes_max - body.len())]);
     }
-    let mut body = masking::mask(&body, destination, code.is_success());
-    body.truncate(RESPONSE_BYTES_MAX);
+    let mask = Mask::new(destination, code.is_success());
+    let mut response = rules.map(|_| shown_headers(response.headers(), &mask)).unwrap_or_default();
+    response.is_cut |= body.len() > kept_bytes;
+    let mut body = mask.apply(&body);
+    body.truncate(kept_bytes);
     let status = match code.as_u16() {
         200..=299 => Status::Answered,
         // Services also send these after they have carried out a POST, to point to its result.
         302 | 303 => Status::Unknown,
         _ => Status::Refused,
     };
-    let reach = Reach::Ended { status, code: code.as_u16(), body: body.into() };
+    let reach = Reach::Ended { status, code: code.as_u16(), body: body.into(), response };
     Ok(Attempt { reach, condition, reason })
+}
+
+/// The headers of a response as the machine gets them: masked, and with the values of one name joined.
+fn shown_headers(headers: &HeaderMap, mask: &Mask) -> HttpResponse {
+    let masked = |bytes: &[u8]| String::from_utf8_lossy(&mask.apply(bytes)).into_owned();
+    let (mut response, mut room) = (HttpResponse::default(), HEADER_BYTES_MAX);
+    for name in headers.keys().filter(|name| !WITHHELD_HEADERS.contains(&name.as_str())) {
+        let values = Vec::from_iter(headers.get_all(name).iter().map(|value| masked(value.as_bytes())));
+        let header = Field { name: masked(name.as_str().as_bytes()), value: values.join(", ") };
+        if header.bytes() > room {
+            response.is_cut = true;
+        } else {
+            room -= header.bytes();
+            response.headers.push(header);
+        }
+    }
+    response
 }
 
 /// Whether the same request may get another status later. Services answer 409 while an earlier request with

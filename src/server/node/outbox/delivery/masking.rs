@@ -19,17 +19,26 @@ const TOKEN_BYTES_MIN: usize = 16;
 /// A header or a parameter whose name contains one of these has a credential.
 const CREDENTIAL_NAMES: [&str; 8] = ["auth", "code", "cookie", "key", "pass", "secret", "sig", "token"];
 
-/// Replaces each byte of a secret with `*`, so that lengths within the body stay valid.
-pub(super) fn mask(body: &[u8], destination: &Destination, is_answer: bool) -> Vec<u8> {
-    let mut masked = body.to_vec();
-    for secret in secrets(destination, is_answer).iter().map(String::as_bytes) {
-        for (start, window) in body.windows(secret.len()).enumerate() {
-            if window[0] == secret[0] && window == secret {
-                masked[start..start + secret.len()].fill(b'*');
+/// The texts that one response must not show.
+pub(super) struct Mask(Vec<String>);
+
+impl Mask {
+    pub fn new(destination: &Destination, is_answer: bool) -> Mask {
+        Mask(secrets(destination, is_answer))
+    }
+
+    /// Replaces each byte of a secret with `*`, so that lengths within the body stay valid.
+    pub fn apply(&self, body: &[u8]) -> Vec<u8> {
+        let mut masked = body.to_vec();
+        for secret in self.0.iter().map(String::as_bytes) {
+            for (start, window) in body.windows(secret.len()).enumerate() {
+                if window[0] == secret[0] && window == secret {
+                    masked[start..start + secret.len()].fill(b'*');
+                }
             }
         }
+        masked
     }
-    masked
 }
 
 fn secrets(destination: &Destination, is_answer: bool) -> Vec<String> {
@@ -105,7 +114,7 @@ mod tests {
         ] {
             for (is_answer, is_masked) in [(false, in_error), (true, in_answer)] {
                 let expected = if is_masked { "*".repeat(quoted.len()) } else { quoted.to_owned() };
-                let masked = mask(format!("<{quoted}>").as_bytes(), &destination, is_answer);
+                let masked = Mask::new(&destination, is_answer).apply(format!("<{quoted}>").as_bytes());
                 assert_eq!(String::from_utf8(masked).unwrap(), format!("<{expected}>"), "{is_answer}");
             }
         }

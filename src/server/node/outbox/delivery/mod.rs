@@ -9,6 +9,7 @@
 //! # Layout
 //! - `schedule`: decides when each lane is read; `pace`: how many entries it gives at once; both pure
 //! - `messages`: delivers messages to their receiver; `webhooks`: posts webhooks; `http`: their requests
+//! - `requests`: the outcomes and deadlines of those webhooks that are requests
 //! - `throttle`: decides when a destination gets a request; pure; `gates`: the requests that wait for it
 //! - `masking`: hides a destination's secrets in its responses; `timer_turns`: defers heavy users' timers
 
@@ -17,6 +18,7 @@ mod http;
 mod masking;
 mod messages;
 mod pace;
+mod requests;
 mod schedule;
 mod throttle;
 mod timer_turns;
@@ -34,6 +36,7 @@ use tokio::sync::OnceCell;
 
 use self::gates::Gates;
 use self::http::Clients;
+use self::requests::Flights;
 use self::schedule::Schedule;
 use self::timer_turns::TimerTurns;
 use crate::catalog::MachineRecord;
@@ -87,6 +90,7 @@ struct Sender {
     /// The receivers that existed while this node was confirmed as the leader.
     receivers: Mutex<HashSet<GroupId>>,
     timer_turns: Mutex<TimerTurns>,
+    flights: Flights,
 }
 
 impl Sender {
@@ -156,6 +160,7 @@ impl Deliveries {
                     term,
                     receivers: Mutex::default(),
                     timer_turns: Mutex::default(),
+                    flights: Flights::default(),
                 };
                 drop(machine);
                 return self.run(&sender).await.unwrap_or_else(|fault| self.context.fail(fault));
@@ -260,6 +265,7 @@ impl Deliveries {
     ) -> Result<BoxFuture<'a, Result<(), Error>>, Fault> {
         Ok(match lane.clone() {
             Lane::Timers => Box::pin(self.fire(sender, due)),
+            Lane::Deadlines => Box::pin(self.expire(sender, due)),
             Lane::Machine(receiver) => {
                 let delivery = Delivery::read(&*state.view, &sender.record.name, &due)?;
                 let receiver = sender.resolve(&receiver).into_owned();

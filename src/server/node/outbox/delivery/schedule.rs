@@ -78,18 +78,23 @@ impl Schedule {
         self.lanes.contains_key(lane)
     }
 
-    /// The time of the next visit. Unless there `is_room` for more jobs, only timers are visited.
+    /// The time of the next visit. Unless there `is_room` for more jobs, only timers and deadlines have one.
     pub fn next_ms(&self, is_room: bool) -> Option<u64> {
-        match is_room {
-            true => self.visits.first().map(|(visit_ms, _)| *visit_ms),
-            false => self.lanes.get(&Lane::Timers)?.visit_ms,
+        self.next_visit(is_room).map(|(visit_ms, _)| visit_ms)
+    }
+
+    fn next_visit(&self, is_room: bool) -> Option<(u64, &Lane)> {
+        if is_room {
+            return self.visits.first().map(|(visit_ms, lane)| (*visit_ms, lane));
         }
+        let own = [Lane::Timers, Lane::Deadlines].map(|lane| self.lanes.get_key_value(&lane));
+        own.into_iter().flatten().filter_map(|(lane, state)| Some((state.visit_ms?, lane))).min()
     }
 
     /// Takes a lane whose visit is due.
     pub fn pop(&mut self, now_ms: u64, is_room: bool) -> Option<Lane> {
-        let visit_ms = self.next_ms(is_room).filter(|visit_ms| *visit_ms <= now_ms)?;
-        let lane = if is_room { self.visits.first()?.1.clone() } else { Lane::Timers };
+        let (visit_ms, lane) = self.next_visit(is_room).filter(|(visit_ms, _)| *visit_ms <= now_ms)?;
+        let lane = lane.clone();
         self.visits.remove(&(visit_ms, lane.clone()));
         self.lanes.get_mut(&lane)?.visit_ms = None;
         Some(lane)
@@ -105,7 +110,7 @@ impl Schedule {
     ) -> Result<Vec<Vec<Due>>, Fault> {
         let Some(state) = self.lanes.get_mut(lane) else { return Ok(Vec::new()) };
         let (jobs_max, job_entries) = match lane {
-            Lane::Timers | Lane::Machine(_) => (1, state.pace.entries_max()),
+            Lane::Timers | Lane::Deadlines | Lane::Machine(_) => (1, state.pace.entries_max()),
             Lane::Destination(_) => (WEBHOOKS_MAX, 1),
         };
         // The end of a job plans the next visit.
@@ -268,10 +273,12 @@ mod tests {
     }
 
     #[test]
-    fn timers_are_visited_while_other_lanes_have_no_room() {
+    fn timers_and_deadlines_are_visited_while_other_lanes_have_no_room() {
         let mut schedule = Schedule::default();
         schedule.add(Lane::Machine("stock".into()), 1);
         schedule.add(Lane::Timers, 2);
+        schedule.add(Lane::Deadlines, 1);
+        assert_eq!(schedule.pop(2, false), Some(Lane::Deadlines));
         assert_eq!((schedule.pop(2, false), schedule.pop(2, false)), (Some(Lane::Timers), None));
     }
 

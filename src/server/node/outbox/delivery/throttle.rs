@@ -135,6 +135,11 @@ pub(super) fn retry_pause_ms(earlier: u32, asked_ms: u64, random: u64) -> u64 {
     pause_ms(earlier, RETRY_PAUSE_MS_MAX, asked_ms, random)
 }
 
+/// The same for a request that has `span_ms` for all attempts. They go on until shortly before its deadline.
+pub(super) fn request_pause_ms(earlier: u32, span_ms: u64, asked_ms: u64, random: u64) -> u64 {
+    pause_ms(earlier, (span_ms / 8).clamp(PAUSE_MS_FIRST, RETRY_PAUSE_MS_MAX), asked_ms, random)
+}
+
 /// An exponential pause, or the one that was asked for, lengthened at random by up to a quarter.
 fn pause_ms(doublings: u32, pause_ms_max: u64, asked_ms: u64, random: u64) -> u64 {
     let own_ms = (PAUSE_MS_FIRST << doublings.min(20)).min(pause_ms_max);

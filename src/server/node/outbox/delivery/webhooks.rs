@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::Abortable;
 
 use super::gates::Gate;
 use super::http::{Attempt, Clients, Reach};
-use super::{Deliveries, Sender, check_room, is_held, throttle};
+use super::{Deliveries, Sender, check_room, is_held, requests, throttle};
 use crate::catalog::Destination;
 use crate::error::Error;
 use crate::machine::outbox::{
@@ -20,16 +21,29 @@ use crate::time;
 
 /// The pause before a result is proposed again. Giving up would repeat the request.
 const PROPOSAL_PAUSE: Duration = Duration::from_millis(100);
+/// The pause before a lane is read again that had an overdue request.
+const OVERDUE_PAUSE: Duration = Duration::from_millis(10);
 
 impl Deliveries {
     /// Makes one attempt of a webhook.
     pub(super) async fn post(&self, sender: &Sender, name: String, due: Due) -> Result<(), Error> {
         let forks = sender.replica.forks();
-        let step = match self.usable_destination(sender, &name) {
-            Some(_) => self.attempt(sender, &name, due).await?,
-            None => Box::pin(self.refuse(sender, &name, due)).await?,
+        let work = async {
+            match self.usable_destination(sender, &name) {
+                Some(_) => self.attempt(sender, &name, due).await,
+                None => Box::pin(self.refuse(sender, &name, due)).await,
+            }
         };
-        let Some(step) = step else { return Ok(()) };
+        let step = Abortable::new(work, sender.flights.begin(due.id)).await.unwrap_or(Ok(None));
+        if let Ok(Some(step)) = &step {
+            self.record(sender, step.clone(), forks).await;
+        }
+        sender.flights.end(due.id);
+        step.map(drop)
+    }
+
+    /// Proposes a result until it is applied. `forks` is the replica's count from before the work.
+    pub(super) async fn record(&self, sender: &Sender, step: Step, forks: u64) {
         // Another leader may have made another attempt, and after a rollback the id may be another entry's.
         while sender.is_leading()
             && sender.replica.forks() == forks
@@ -37,7 +51,6 @@ impl Deliveries {
         {
             tokio::time::sleep(PROPOSAL_PAUSE).await;
         }
-        Ok(())
     }
 
     /// Sends the request, and returns the step that records its result. `None` if the entry or its
@@ -51,30 +64,58 @@ impl Deliveries {
         let permit = self.gates.enter(full_name, &gate).await;
         let Some(destination) = self.usable_destination(sender, name) else { return Ok(None) };
         let Some(entry) = still_due(sender, name, due)? else { return Ok(None) };
+        if self.is_over(sender, &entry) {
+            // It stays in its lane until the job for deadlines has ended it.
+            drop(permit);
+            tokio::time::sleep(OVERDUE_PAUSE).await;
+            return Ok(None);
+        }
+        if let Err(reason) = destination.bounds().check(entry.request.as_deref()) {
+            drop(permit);
+            if gate.take_warning() {
+                let machine = &sender.record.name;
+                tracing::warn!(machine, destination = full_name, id = due.id, reason, "a request is denied");
+            }
+            return Box::pin(self.refuse(sender, name, due)).await;
+        }
+        sender.flights.set_sent(due.id, true);
         let id = webhook_id(sender, &entry);
         // Boxed, so that the futures of waiting webhooks stay small.
-        let attempt =
-            Box::pin(clients.post(&destination, &id, entry.payload.clone(), &self.context.cluster_clock))
-                .await;
+        let attempt = Box::pin(clients.post(&destination, &id, &entry, &self.context.cluster_clock)).await;
+        sender.flights.set_sent(due.id, !matches!(attempt.reach, Reach::Unsent));
         permit.finish(&destination, attempt.condition, &attempt.reason);
         if !matches!(attempt.reach, Reach::Ended { .. }) && gate.take_warning() {
             let (machine, reason) = (&sender.record.name, &attempt.reason);
             tracing::warn!(machine, destination = full_name, id = due.id, reason, "a webhook failed");
         }
-        Ok(Some(step_after(attempt, &entry, may_have_arrived(sender, &entry))))
+        let is_in_doubt = may_have_arrived(sender, &entry);
+        Ok(Some(match &entry.request {
+            Some(request) => requests::step_after(attempt, &entry, request, is_in_doubt),
+            None => step_after(attempt, &entry, is_in_doubt),
+        }))
     }
 
-    /// The step that ends a webhook whose destination does not exist, or does not admit its machine.
+    /// The step that ends a webhook whose destination does not exist, or does not admit it or its machine.
     async fn refuse(&self, sender: &Sender, name: &str, due: Due) -> Result<Option<Step>, Error> {
         // It may just have been set through another node.
         self.router.confirm_catalog().await?;
         let full_name = &*sender.resolve(name);
+        let Some(entry) = still_due(sender, name, due)? else { return Ok(None) };
+        if self.is_over(sender, &entry) {
+            tokio::time::sleep(OVERDUE_PAUSE).await;
+            return Ok(None);
+        }
         let (status, why) = match self.catalog.load().destinations.get(full_name) {
-            Some(destination) if destination.admits(&sender.record.name) => return Ok(None),
+            Some(destination) if destination.admits(&sender.record.name) => {
+                match destination.bounds().check(entry.request.as_deref()) {
+                    Ok(()) => return Ok(None),
+                    Err(why) => (Status::Denied, why),
+                }
+            }
             Some(_) => (Status::Denied, format!("the destination {full_name:?} is not open to this machine")),
             None => (Status::UnknownReceiver, format!("no destination is called {full_name:?}")),
         };
-        Ok(still_due(sender, name, due)?.map(|entry| match may_have_arrived(sender, &entry) {
+        Ok(Some(match may_have_arrived(sender, &entry) {
             true => settle(in_doubt(entry.id, &why, &[])),
             false => settle(Receipt::new(entry.id, status, why)),
         }))
@@ -121,9 +162,9 @@ fn still_due(sender: &Sender, name: &str, due: Due) -> Result<Option<Entry>, Err
 /// The log has only the ends of attempts, because their starts would cost each webhook another commit. So any
 /// entry from before the leader's term is in doubt. A restart, a restore and a rollback of the state also
 /// reset `term_began`. An entry from the future is from before a rewind.
-fn may_have_arrived(sender: &Sender, entry: &Entry) -> bool {
+pub(super) fn may_have_arrived(sender: &Sender, entry: &Entry) -> bool {
     let applied = sender.replica.read_state().applied;
-    !entry.reason.is_empty() && !entry.is_unsent
+    entry.is_in_doubt()
         || sender.replica.outbox.is_inherited(entry.id)
         || !(applied.term_began.0..=applied.time.0).contains(&entry.created_ms)
 }
@@ -132,8 +173,8 @@ fn may_have_arrived(sender: &Sender, entry: &Entry) -> bool {
 fn step_after(Attempt { reach, reason, .. }: Attempt, entry: &Entry, is_in_doubt: bool) -> Step {
     let (asked_ms, is_unsent) = match reach {
         Reach::Unsent => (0, !is_in_doubt),
-        Reach::Failed { retry_after_ms } => (retry_after_ms, false),
-        Reach::Ended { status, code, body } => {
+        Reach::Failed { retry_after_ms, .. } => (retry_after_ms, false),
+        Reach::Ended { status, code, body, .. } => {
             // Only the machine gets the body. Without a reply, it would become the reason in listings.
             let body = if entry.reply.is_some() { body } else { Bytes::new() };
             return settle(match status {
@@ -144,11 +185,18 @@ fn step_after(Attempt { reach, reason, .. }: Attempt, entry: &Entry, is_in_doubt
         }
     };
     let retry_after_ms = throttle::retry_pause_ms(entry.attempts, asked_ms, time::seed());
-    Step::Postpone(Postponement { id: entry.id, due_ms: entry.due_ms, reason, retry_after_ms, is_unsent })
+    Step::Postpone(Postponement {
+        id: entry.id,
+        due_ms: entry.due_ms,
+        reason,
+        retry_after_ms,
+        is_unsent,
+        code: 0,
+    })
 }
 
 /// The outcome of a webhook that ends without success, but may have had an effect.
-fn in_doubt(id: u64, reason: &str, response: &[u8]) -> Receipt {
+pub(super) fn in_doubt(id: u64, reason: &str, response: &[u8]) -> Receipt {
     let mut text = format!("{reason}, but an attempt may have taken effect");
     if !response.is_empty() {
         text = format!("{text}: {}", String::from_utf8_lossy(response));
@@ -157,7 +205,7 @@ fn in_doubt(id: u64, reason: &str, response: &[u8]) -> Receipt {
     Receipt::new(id, Status::Unknown, text)
 }
 
-fn settle(receipt: Receipt) -> Step {
+pub(super) fn settle(receipt: Receipt) -> Step {
     Step::Settle(Receipts::from(vec![receipt]))
 }
 

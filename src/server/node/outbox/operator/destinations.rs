@@ -19,6 +19,7 @@ use crate::node::local_catalog::LocalCatalog;
 use crate::node::report::Reports;
 use crate::node::requester::Requester;
 use crate::node::router::Router;
+use crate::time;
 
 const URL_BYTES_MAX: usize = 2 << 10;
 const HEADERS_MAX: usize = 32;
@@ -52,8 +53,13 @@ impl Destinations {
         let _changing = self.changing.lock().await;
         let former = self.find(&new.name).await?;
         self.catalog.check_environment(&new.name).await?;
+        self.check_version(&new).await?;
         if let Some(former) = former.as_ref().filter(|_| keeps_secrets) {
             new.secrets.clone_from(&former.secrets);
+        }
+        if new.secrets.is_empty() {
+            let kept = former.as_ref().map(|former| former.salt.clone()).filter(|salt| !salt.is_empty());
+            new.salt = kept.unwrap_or_else(|| [time::seed(), time::seed()].map(u64::to_be_bytes).concat());
         }
         Ok((former.is_none(), self.change(setting(new)?).await?))
     }
@@ -61,6 +67,7 @@ impl Destinations {
     /// Checks a destination, and returns the one that it would replace.
     pub async fn replaced_by(&self, new: &Destination) -> Result<Option<Arc<Destination>>, Error> {
         check(new).map_err(Error::Invalid)?;
+        self.check_version(new).await?;
         self.find(&new.name).await
     }
 
@@ -70,6 +77,8 @@ impl Destinations {
         let former = self.find(name).await?.ok_or_else(|| unknown(name))?;
         let refuse = |why: &str| Err(Error::FailedPrecondition(format!("the destination {name:?} {why}")));
         let secrets = match (&former.secrets[..], secret) {
+            ([], Some(secret)) => vec![secret],
+            ([], None) => return refuse("has no secret: there is no rotation to finish"),
             ([present], Some(secret)) if *present == secret => {
                 return refuse("has this secret already: choose another");
             }
@@ -107,6 +116,11 @@ impl Destinations {
         Ok(self.catalog.load().destinations.get(name).cloned())
     }
 
+    async fn check_version(&self, destination: &Destination) -> Result<(), Error> {
+        let (version, feature) = destination.needed_version();
+        self.catalog.check_version(version, feature).await
+    }
+
     async fn catch_up(&self) -> Result<(), Error> {
         self.catalog.check_version(ClusterVersion::MESSAGES, "destinations").await?;
         self.router.confirm_catalog().await
@@ -134,19 +148,26 @@ pub fn origin(destination: &Destination) -> String {
 }
 
 fn check(destination: &Destination) -> Result<(), String> {
-    let Destination { name, url, secrets, headers, machines, timeout_ms } = destination;
+    let Destination { name, url, secrets, headers, machines, timeout_ms, rules, salt: _ } = destination;
     check_name(name)?;
     check_url(url)?;
     check_headers(headers)?;
     check_patterns(machines)?;
+    if let Some(rules) = rules {
+        rules.check()?;
+        let is_own = |name: &&String| headers.iter().any(|header| header.name.eq_ignore_ascii_case(name));
+        if let Some(name) = rules.allow_headers.iter().find(is_own) {
+            return Err(format!("the destination sets the header `{name}` itself: do not allow it"));
+        }
+    }
     if let Some(pattern) = machines.iter().find(|it| environment::of(it) != environment::of(name)) {
         return Err(format!(
             "{pattern:?} cannot use the destination {name:?}, because webhooks stay in their environment: \
              give both the same `@ENVIRONMENT`"
         ));
     }
-    if !(1..=2).contains(&secrets.len()) {
-        return Err(format!("a destination has one or two secrets, not {}", secrets.len()));
+    if secrets.len() > 2 {
+        return Err(format!("a destination has at most two secrets, not {}", secrets.len()));
     }
     if let Some(bytes) = secrets.iter().map(Vec::len).find(|bytes| !SECRET_BYTES.contains(bytes)) {
         let (min, max) = SECRET_BYTES.into_inner();

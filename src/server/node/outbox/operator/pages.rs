@@ -42,17 +42,18 @@ pub(super) fn entries(
 
 fn describe(entry: Entry, obstacles: &BTreeMap<Lane, String>) -> OutboxEntry {
     let obstacle = obstacles.get(&entry.lane()).filter(|_| !entry.is_failed);
+    let payload = entry.shown_payload();
     construct!(OutboxEntry {
         id: entry.id,
-        kind: entry.kind().name().into(),
+        kind: entry.kind_name().into(),
         failed: entry.is_failed,
         time_ms: entry.due_ms,
         interval_ms: entry.interval_ms,
         attempts: entry.failures(),
         reason: reason_of(&entry).to_owned(),
         obstacle: obstacle.cloned().unwrap_or_default(),
-        payload: Bytes::copy_from_slice(&entry.payload[..entry.payload.len().min(SHOWN_BYTES_MAX)]),
-        payload_bytes: entry.payload.len() as u64,
+        payload: Bytes::copy_from_slice(&payload[..payload.len().min(SHOWN_BYTES_MAX)]),
+        payload_bytes: payload.len() as u64,
         created_at_ms: entry.created_ms,
         owner: entry.owner.as_ref().map(|owner| shown(&owner.user).into_owned()).unwrap_or_default(),
         target: entry.target,

@@ -13,8 +13,14 @@ const ALWAYS = ["events", "identity", "leases", "store"];
  */
 const MESSAGES_USE =
   /\btask\d*\b|(?<=[.{,"])(?:with|withVersion|post|postRaw|cancel|sender|timer|outcome)\b|\.(?:index|unique|counted)\(/g;
+/** `request` and `response` are common names of fields, which must not count. */
+const REQUESTS_USE = /\brequest\d*\(|\b(?:context|ctx)\d*\.response\b/g;
 /** The optional interfaces, each with the sign of its use. */
-const OPTIONAL = { messages: MESSAGES_USE, profile: /(?<=[.{,"])(?:roles|claims)\b/g };
+const OPTIONAL = {
+  messages: MESSAGES_USE,
+  profile: /(?<=[.{,"])(?:roles|claims)\b/g,
+  requests: REQUESTS_USE,
+};
 
 /** Returns the entry of the installed package `statehouse`, if there is one. */
 function installedLibrary() {

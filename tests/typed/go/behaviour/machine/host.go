@@ -3,6 +3,7 @@ package machine
 // This file has the functions of host.txt.
 
 import (
+	"strconv"
 	"strings"
 	"time"
 
@@ -26,6 +27,8 @@ func declareHostFunctions() {
 	guest.Query("noted()", noted, "")
 	guest.Query("remaining(lease)", remaining, "")
 	guest.Query("whoami()", whoami, "")
+	guest.Command("charge(id, ms)", charge, "")
+	guest.Task("charged()", charged)
 	guest.Task("ring(text)", ring)
 	guest.OnLeaseEnd(func(ctx *guest.Context, _ guest.Lease, keys []string) {
 		notes.Insert(ctx, "ended:"+strings.Join(keys, ","))
@@ -106,4 +109,24 @@ func whoami(view *guest.View) string {
 	user, _ := view.User()
 	name, _ := guest.Claim[string](view, "name")
 	return user + "|" + strings.Join(view.Roles(), ",") + "|" + name
+}
+
+func charge(ctx *guest.Context, id string, ms uint64) guest.EntryID {
+	sent, err := ctx.Request("billing", guest.Request{
+		Method:   "POST",
+		Path:     []string{"charges", id},
+		Query:    guest.Pairs{{"for", id}},
+		Headers:  guest.Pairs{{"idempotency-key", "k"}},
+		Form:     guest.Pairs{{"note", id}, {"cents", "5"}},
+		Deadline: duration(ms),
+	}, guest.Call(charged))
+	check(err == nil)
+	return sent
+}
+
+func charged(ctx *guest.Context) {
+	outcome, _ := ctx.Outcome()
+	response, _ := ctx.Response()
+	code, cut := strconv.Itoa(int(outcome.Code)), map[bool]string{true: "cut"}[response.IsCut]
+	notes.Insert(ctx, strings.Join([]string{outcome.Status.String(), code, response.Headers.Get("etag"), cut, outcome.Text()}, "|"))
 }

@@ -37,6 +37,17 @@ func play(host *guesttest.Host, step string) string {
 		host.User, host.Roles, host.Claims = strings.TrimSpace(name), strings.Split(roles, ","), nil
 		check(json.Unmarshal([]byte(claims), &host.Claims) == nil)
 		return "ok"
+	} else if verb == "settle" {
+		var id guest.EntryID
+		var code uint32
+		var name, value, status, body string
+		words := strings.NewReplacer("--cut", "", "--header", "", ":", " ").Replace(bytes)
+		_, err := fmt.Sscan(words, &id, &name, &value, &status, &code, &body)
+		check(err == nil)
+		statuses := map[string]guest.Status{"answered": guest.StatusAnswered, "unknown": guest.StatusUnknown}
+		response := guest.Response{Headers: guest.Pairs{{name, value}}, IsCut: strings.Contains(bytes, "--cut")}
+		host.Respond(id, statuses[status], code, body, response)
+		return "ok"
 	} else if !isCall {
 		number, _ := strconv.ParseUint(bytes, 10, 64)
 		return playOnHost(host, verb, number)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use statehouse_guest::typed::{Context, EndedLease, Table, Type, View, by, machine};
+use statehouse_guest::typed::{Context, EndedLease, Request, Table, Type, View, by, machine};
 
 const NUMBERS: Table<u32, i64> = Table::new("numbers");
 const ACCOUNTS: Table<String, Account> = Table::new("accounts");
@@ -182,6 +182,21 @@ pub mod behaviour {
     #[lease_ended]
     fn ended(ctx: &Context, lease: EndedLease) {
         NOTES.insert(ctx, format!("ended:{}", lease.keys.join(",")));
+    }
+
+    #[command]
+    fn charge(ctx: &Context, id: &str, ms: u64) -> u64 {
+        let request = Request::new("POST", ["charges", id]).query("for", id).header("idempotency-key", "k");
+        let request = request.form("note", id).form("cents", 5).deadline(Duration::from_millis(ms));
+        ctx.request("billing", &request, Machine::charged()).unwrap()
+    }
+
+    #[task]
+    fn charged(ctx: &Context) {
+        let (outcome, response) = ctx.outcome().zip(ctx.response()).unwrap();
+        let (status, etag) = (outcome.status.name(), response.header("etag").unwrap_or(""));
+        let cut = if response.is_cut { "cut" } else { "" };
+        NOTES.insert(ctx, format!("{status}|{}|{etag}|{cut}|{}", outcome.code, outcome.text()));
     }
 
     #[query]

@@ -32,7 +32,7 @@ fn play(host: &mut TestHost, step: &str) -> String {
     let answer = catch_unwind(AssertUnwindSafe(|| match step.split_once(' ').unwrap_or((step, "")) {
         ("apply", command) => Some(host.apply(command.as_bytes())),
         ("query", query) => Some(host.query(query.as_bytes())),
-        ("user", _) => {
+        ("user" | "settle", _) => {
             host.play(step);
             Some(Ok("ok".into()))
         }

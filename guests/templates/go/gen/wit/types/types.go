@@ -12,6 +12,12 @@ const (
 // Unit is nothing, where a type is needed.
 type Unit struct{}
 
+// Tuple2 is a pair of values.
+type Tuple2[A, B any] struct {
+	F0 A
+	F1 B
+}
+
 // Option is a value or none.
 type Option[T any] struct {
 	value *T

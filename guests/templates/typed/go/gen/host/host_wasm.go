@@ -8,6 +8,7 @@ import (
 	log "example.com/machine-name/gen/statehouse_machine_log"
 	messages "example.com/machine-name/gen/statehouse_machine_messages"
 	profile "example.com/machine-name/gen/statehouse_machine_profile"
+	requests "example.com/machine-name/gen/statehouse_machine_requests"
 	store "example.com/machine-name/gen/statehouse_machine_store"
 	types "example.com/machine-name/gen/statehouse_machine_types"
 	witRuntime "example.com/machine-name/gen/wit/runtime"
@@ -52,7 +53,7 @@ func handle(input guest.Input) Answer {
 	return witTypes.Ok[[]byte, types.Refusal](answer)
 }
 
-// imports implements guest.Host, guest.Spans, guest.Messages and guest.Profile.
+// imports implements guest.Host, guest.Spans, guest.Messages, guest.Profile and guest.Requests.
 type imports struct{ store.Direct }
 
 var _ guest.Messages = &imports{}
@@ -103,6 +104,30 @@ func (*imports) CurrentOutcome() (guest.Outcome, bool) {
 	found := current.SomeOr(messages.Outcome{})
 	outcome := guest.Outcome{ID: guest.EntryID(found.Id), Status: guest.Status(found.Status), Code: found.Code, Body: found.Body}
 	return outcome, current.IsSome()
+}
+
+func (*imports) StartRequest(target string, r guest.Request, deadlineMs uint64, reply []byte) (guest.EntryID, error) {
+	request := requests.Request{
+		Method: r.Method, Path: r.Path, Query: tuples(r.Query), Headers: tuples(r.Headers), Body: r.Body, DeadlineMs: deadlineMs,
+	}
+	return entry(requests.Start(target, request, reply))
+}
+
+func (*imports) CurrentResponse() (guest.Response, bool) {
+	current := requests.CurrentResponse()
+	found := current.SomeOr(requests.Response{})
+	response := guest.Response{IsCut: found.IsCut}
+	for _, header := range found.Headers {
+		response.Headers = append(response.Headers, [2]string{header.F0, header.F1})
+	}
+	return response, current.IsSome()
+}
+
+func tuples(pairs guest.Pairs) (list []witTypes.Tuple2[string, string]) {
+	for _, pair := range pairs {
+		list = append(list, witTypes.Tuple2[string, string]{F0: pair[0], F1: pair[1]})
+	}
+	return list
 }
 
 func optional(reply []byte) witTypes.Option[[]byte] {

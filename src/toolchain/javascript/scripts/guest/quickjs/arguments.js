@@ -1,5 +1,5 @@
 // Checks and converts the arguments of the engine's native functions. `guests/quickjs/imports.c` names a
-// converter for each parameter, and takes only a Uint8Array, a BigInt or `undefined` from it.
+// converter for each parameter, and takes only a Uint8Array, a BigInt, `undefined` or arrays of those from it.
 
 import { encode } from "statehouse:engine";
 
@@ -51,16 +51,32 @@ function oneOf(value, cases) {
   throw new TypeError(`the host takes one of ${cases.join(", ")}, and was given ${shown(value)}`);
 }
 
+/** @param {unknown} value */
+function text(value) {
+  if (typeof value === "string") return encode(value);
+  throw new TypeError(`the host takes a string, and was given ${shown(value)}`);
+}
+
+/** @param {Iterable<[unknown, unknown]>} pairs */
+function flatPairs(pairs) {
+  return Array.from(pairs).flatMap(([name, value]) => [text(name), text(value)]);
+}
+
 /** @type {Record<string, (value: any) => unknown>} */
 export const converters = {
   buffer,
   bytes,
   optionalBytes: (value) => (value === undefined || value === null ? undefined : bytes(value)),
   bytesList: (values) => Array.from(values, (value) => (value instanceof Uint8Array ? value : bytes(value))),
-  text(value) {
-    if (typeof value === "string") return encode(value);
-    throw new TypeError(`the host takes a string, and was given ${shown(value)}`);
-  },
+  text,
+  request: ({ method, path, query, headers, body, deadlineMs }) => [
+    text(method),
+    Array.from(path, text),
+    flatPairs(query),
+    flatPairs(headers),
+    bytes(body),
+    unsigned(deadlineMs, 64),
+  ],
   line: (value) => encode(String(value)),
   u32: (value) => unsigned(value, 32),
   u64: (value) => unsigned(value, 64),
