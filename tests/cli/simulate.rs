@@ -114,6 +114,58 @@ fn a_script_can_only_do_things_that_a_cluster_can() {
     assert_has(&played["script"].to_string(), &["settle checkout to payments from 8", "refund"]);
 }
 
+/// The branch's command `charge` makes a request, and sets a timer that cancels it.
+#[test]
+fn a_request_can_only_end_as_it_can_in_a_cluster() {
+    let branch = |allow: &str| {
+        let destination = format!("url = 'unused'\nsecret.env = 'UNSET'\nmachines = 'm'\nallow = '{allow}'");
+        let init = r#"init = '{"coins":1,"ballast":0}'"#;
+        Folder::of(&component("branch"), &format!("{init}\n[destinations.provider]\n{destination}"))
+    };
+    let play = |allow: &str, steps: &str| {
+        let mut script = "1 call m charge order=\"a\" deadline-ms=9000 cancel-ms=1000 as ann\n".to_owned();
+        for (label, step) in (2..).zip(steps.split(", ")) {
+            script += &format!("{label} {}\n", step.replace(" it", " m to provider from 1"));
+        }
+        branch(allow).replay(&script, "--json").json()["replays"][0].take()
+    };
+    for (steps, skipped, part) in [
+        ("deliver it, settle it failed, settle it refused, settle it", "[3,4]", ": 200 {}"),
+        ("fire m from 1, deliver it, settle it", "[3]", "the request was cancelled"),
+        ("wait 9s, deliver it, settle it", "[3]", "disown"),
+        ("settle it failed, deliver it", "[3]", "at 9s"),
+        ("deliver it, fire m from 1, settle it failed, settle it", "[4]", "cancelled: 200 {}"),
+        ("settle it cut", "[]", "close"),
+        ("settle it unknown, deliver it, deliver it", "[4]", ": 200 {}"),
+        ("settle it unknown, wait 2m, deliver it", "[4]", "close"),
+    ] {
+        let played = play("PUT /charges/*", steps);
+        assert_eq!(played["skipped"].to_string(), skipped, "{played:#}");
+        assert_has(&played["script"].to_string(), &[part]);
+    }
+    assert_has(&play("GET /charges/*", "settle it").to_string(), &["does not allow"]);
+}
+
+#[test]
+fn users_have_the_claims_and_roles_that_their_issuer_demands() {
+    let file = "[roles.member]\ngrants = { right = 'call', machine = 'm', functions = 'whoami' }\n\
+        [roles.moderator]\ngrants = { right = 'call', machine = 'm', functions = 'moderate' }\n\
+        [issuers.login]\nurl.env = 'UNSET'\naudience = 'a'\nclaims = ['org', 'verified', 'plan']\n\
+        roles = ['member', 'moderator if groups=staff']\nrequire = 'org=acme,globex and verified=true'\n\
+        [simulate]\nexclude = ['m crash', 'm crash-query', 'm refuse']\n";
+    let visitors = |rest: &str| Folder::of(&component("visitors"), &format!("{file}{rest}"));
+    assert_has(visitors("").simulate("--steps 500").ok(), &["no user had the claim `plan`", "claims.login"]);
+    let given = visitors(r#"claims.login = ['{"plan":1}', '{"plan":2}']"#);
+    for (user, parts) in [("bob", ["acme", ":2"]), ("cleo", ["globex", ":1"])] {
+        let played = given.replay(&format!("1 call m whoami as login:{user}"), "--json").json();
+        assert_has(played["replays"][0]["script"][0].as_str().unwrap(), &parts);
+    }
+    visitors(r#"claims.login = '{"org":"other"}'"#)
+        .simulate("")
+        .failed(2, &["login:ann", "`org` does not meet"]);
+    visitors("claims.logn = '{}'").simulate("").failed(2, &["statehouse.toml:15", "did you mean"]);
+}
+
 #[test]
 fn parts_that_were_not_reached_are_no_success() {
     for (folder, gap) in [
@@ -181,6 +233,7 @@ fn mistakes_are_reported_with_their_line_and_remedy() {
     }
     for (old, new, message) in [
         ("stock reservations", "stock available tea", "the type of its source"),
+        ("[simulate]", "[simulate]\nstand_ins.stock.path = '.'", "has this name too"),
         ("stock release", "stock relase", "did you mean \"release\""),
         ("[simulate]", "[simulate]\nexamples = [\"stock add tea many\"]", "count"),
     ] {

@@ -272,6 +272,16 @@ fn issuer(name: &str, item: &FileItem, roles: &[RoleRecord]) -> Result<Issuer, U
         let keys = item.optional("keys", |keys| keys.parsed(oidc::parse_key_set))?;
         (issuer.has_fixed_keys, issuer.keys) = (keys.is_some(), keys.unwrap_or_default());
         oidc::check_issuer(&issuer).map_err(|why| item.error(why))?;
+    } else if item.file.is_simulated() {
+        // A simulation does not depend on the environment.
+        let requirements =
+            item.list("require", |entry| match entry.get("env").is_some() && entry.get("dev").is_none() {
+                true => Ok(None),
+                false => {
+                    entry.parsed(|text| oidc::ClaimCondition::parse(text).map(|_| Some(text.to_owned())))
+                }
+            })?;
+        issuer.rules_mut().requirements = requirements.into_iter().flatten().collect();
     }
     Ok(issuer)
 }

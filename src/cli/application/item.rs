@@ -46,6 +46,10 @@ impl ApplicationFile {
         Ok(ApplicationFile { directory: directory.to_owned(), purpose, has_dev_values, text })
     }
 
+    pub fn is_simulated(&self) -> bool {
+        self.has_dev_values && self.purpose == FileUse::MachinesOnly
+    }
+
     pub fn parse(&self) -> Result<DeValue<'_>, Usage> {
         DeTable::parse(&self.text).map(|table| DeValue::Table(table.into_inner())).map_err(|error| {
             Usage(format!("{}: {}", self.line_at(error.span().map_or(0, |span| span.start)), error.message()))

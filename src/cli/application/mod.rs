@@ -118,7 +118,7 @@ impl Application {
         let suffix = environment.as_ref().filter(|it| it.has_suffix).map(|it| it.name.as_str());
         let mut machines = read_machines(&root)?;
         let invariants = invariants::read(&root, &machines)?;
-        let simulation = simulation::SimulationSpec::read(&root)?;
+        let simulation = simulation::SimulationSpec::read(&root, &machines)?;
         if let (Some(_), Some(listed)) = (&overrides.name, root.get("machines")) {
             return Err(listed.error("this table names the machines: leave out --name").into());
         }
@@ -250,8 +250,12 @@ fn read_machines(root: &FileItem) -> anyhow::Result<Vec<MachineSpec>> {
 pub fn project_folders(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let file = ApplicationFile::read(directory, FileUse::MachinesOnly)?;
     let tree = file.parse()?;
-    let listed = FileItem::root(&file, &tree).table("machines")?;
+    let root = FileItem::root(&file, &tree);
+    let mut listed = root.table("machines")?;
     let mut folders = BTreeSet::from_iter(listed.is_empty().then(|| directory.to_owned()));
+    if let Some(simulation) = root.get("simulate") {
+        listed.extend(simulation.table("stand_ins")?);
+    }
     for (_, item) in listed.iter().filter(|(_, item)| item.get("module").is_none()) {
         folders.insert(
             item.optional("path", FileItem::text)?.map_or(directory.to_owned(), |it| directory.join(it)),

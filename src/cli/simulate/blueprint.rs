@@ -84,11 +84,13 @@ impl SimulatedMachine {
 
 pub struct Blueprint {
     pub application: Application,
-    /// In the order of the application's machines.
+    /// The application's machines in their order, and then the stand-ins.
     pub machines: Vec<SimulatedMachine>,
     pub users: Vec<SimulatedUser>,
     pub invariants: Vec<Invariant>,
     pub schedules: Vec<SimulatedSchedule>,
+    /// The ways in which its users differ from real ones.
+    pub notes: Vec<String>,
 }
 
 impl Blueprint {
@@ -99,7 +101,8 @@ impl Blueprint {
     ) -> anyhow::Result<Blueprint> {
         let application = Application::read(directory, FileUse::Simulation, overrides, None)?;
         let former = from.map(|path| former_machines(&application, path, overrides)).transpose()?;
-        let mut loader = ModuleLoader::new(application.machines.len())?;
+        let ((users, notes), stand_ins) = (callers::of(&application)?, &application.simulation.stand_ins);
+        let mut loader = ModuleLoader::new(application.machines.len() + stand_ins.len())?;
         let mut machines = Vec::new();
         for spec in &application.machines {
             let machine = loader.machine(spec, former.iter().flatten().find(|it| it.name == spec.name));
@@ -112,6 +115,10 @@ impl Blueprint {
         let interfaces = Vec::from_iter(machines.iter().map(|it| (it.name.as_str(), it.module.interface())));
         application.access.check_functions(&interfaces)?;
         application.bindings.check_commands(&interfaces)?;
+        for spec in stand_ins {
+            let machine = loader.machine(spec, None);
+            machines.push(machine.with_context(|| format!("cannot simulate the stand-in {}", spec.name))?);
+        }
         for (place, line) in &application.simulation.excluded {
             exclude(&mut machines, line).map_err(|why| Usage(format!("{place}: {why}")))?;
         }
@@ -122,7 +129,11 @@ impl Blueprint {
         let invariants = application.invariants.iter().map(|spec| Invariant::new(spec, &machines));
         let invariants = invariants.collect::<Result<_, _>>()?;
         let schedules = bindings::schedules(&application, &machines).map_err(Usage)?;
-        Ok(Blueprint { schedules, users: callers::of(&application), application, machines, invariants })
+        Ok(Blueprint { schedules, users, notes, application, machines, invariants })
+    }
+
+    pub fn is_stand_in(&self, machine: usize) -> bool {
+        machine >= self.application.machines.len()
     }
 
     pub fn is_invariant(&self, machine: usize, function: &str) -> bool {

@@ -1,9 +1,14 @@
 //! The users of a simulation, and the functions that each may call.
 
-use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+use serde_json::{Map, Value, json};
+use statehouse_internal_server::oidc::SampleUser;
 
 use super::blueprint::Blueprint;
-use crate::access::{ROOT, Right, RoleGrant};
+use super::stand_ins::RESPOND;
+use crate::access::{Issuer, ROOT, Right, RoleGrant};
+use crate::cli::Usage;
 use crate::cli::application::Application;
 use crate::interface::FunctionKind;
 use crate::machine::principal::{CallerKind, pack};
@@ -34,9 +39,10 @@ impl SimulatedUser {
     }
 }
 
-/// The users of an application: three for each issuer, the anonymous one, one for each other role, and an
-/// administrator. Without roles, the administrator and three others call everything.
-pub fn of(application: &Application) -> Vec<SimulatedUser> {
+/// The users of an application: those of each issuer, the anonymous one, one for each other role, and an
+/// administrator. Without roles, the administrator and three others call everything. Also returns notes about
+/// missing claims.
+pub fn of(application: &Application) -> Result<(Vec<SimulatedUser>, Vec<String>), Usage> {
     let (access, mut users) = (&application.access, Vec::<SimulatedUser>::new());
     let mut add = |name: &str, principal: String, reach: UserReach| {
         let name = name.replace(char::is_whitespace, "-");
@@ -54,22 +60,25 @@ pub fn of(application: &Application) -> Vec<SimulatedUser> {
             UserReach::Hook { machine: hook.machine.clone(), command: hook.command.clone() },
         );
     }
+    let mut notes = Vec::new();
     for issuer in &access.issuers {
-        let roles = access.roles.iter().filter(|role| issuer.roles.contains(&role.name));
-        let grants = Vec::from_iter(roles.flat_map(|role| role.grants.iter().cloned()));
-        for person in PEOPLE {
-            let name = format!("{}:{person}", issuer.name);
-            let claims =
-                Value::from_iter(issuer.claims.iter().filter_map(|it| Some((it, claim(it, person)?))));
-            let principal = pack(CallerKind::EndUser, &name, &issuer.roles, &claims.to_string());
-            add(&name, principal, UserReach::Granted(grants.clone()));
+        let mut missing = BTreeSet::from_iter(issuer.claims.iter().map(String::as_str));
+        for (name, SampleUser { roles, claims }) in end_users(application, issuer)? {
+            missing.retain(|claim| claims.get(*claim).is_none());
+            let granted = access.roles.iter().filter(|role| roles.contains(&role.name));
+            let reach = UserReach::Granted(granted.flat_map(|role| role.grants.iter().cloned()).collect());
+            add(&name, pack(CallerKind::EndUser, &name, &roles, &claims.to_string()), reach);
         }
+        notes.extend(missing.into_iter().map(|claim| {
+            let example = format!("claims.{} = ['{}']", issuer.name, json!({ claim: "a" }));
+            format!("no user had the claim `{claim}`; give values in `[simulate]`, as in {example}")
+        }));
     }
     for role in &access.roles {
         let reach = UserReach::Granted(role.grants.clone());
         if access.anonymous.as_ref().is_some_and(|anonymous| anonymous.role == role.name) {
             add("anonymous", pack(CallerKind::Anonymous, "", &[&role.name], ""), reach);
-        } else if !access.issuers.iter().any(|issuer| issuer.roles.contains(&role.name)) {
+        } else if !access.issuers.iter().any(|issuer| issuer.gives(&role.name)) {
             add(&role.name, pack(CallerKind::Trusted, &role.name, &[&role.name], ""), reach);
         }
     }
@@ -79,7 +88,36 @@ pub fn of(application: &Application) -> Vec<SimulatedUser> {
         PEOPLE.into_iter().for_each(|name| add(name, name.into(), UserReach::Everything));
     }
     add(ROOT, pack(CallerKind::Trusted, ROOT, &[ROOT], ""), reach);
-    users
+    Ok((users, notes))
+}
+
+/// Three people whom an issuer admits, and one more for each role with a condition that none of them meets.
+fn end_users(application: &Application, issuer: &Issuer) -> Result<Vec<(String, SampleUser)>, Usage> {
+    let given = application.simulation.claims.get(&issuer.name).map_or(&[][..], Vec::as_slice);
+    let user = |person: &str, number: usize, condition: Option<&str>| {
+        let usual =
+            Map::from_iter(issuer.claims.iter().filter_map(|it| Some((it.clone(), claim(it, person)?))));
+        let given = given.iter().cycle().nth(number).cloned().unwrap_or_default();
+        let name = format!("{}:{person}", issuer.name);
+        match SampleUser::new(issuer, condition, usual, given, number) {
+            Ok(user) => Ok((name, user)),
+            Err(why) => Err(Usage(format!(
+                "cannot simulate the user {name}: {why}; give fitting `claims.{}` in `[simulate]`",
+                issuer.name
+            ))),
+        }
+    };
+    let mut users = Vec::new();
+    for number in 0..PEOPLE.len().max(given.len()) {
+        let person = PEOPLE.get(number).map_or_else(|| format!("user-{}", number + 1), ToString::to_string);
+        users.push(user(&person, number, None)?);
+    }
+    for rule in &issuer.rules().roles {
+        if users.iter().all(|(_, user)| !user.roles.contains(&rule.role)) {
+            users.push(user(&rule.role, 0, Some(&rule.condition))?);
+        }
+    }
+    Ok(users)
 }
 
 /// The standard claims that the login for development also has.
@@ -100,7 +138,7 @@ impl Blueprint {
 
     /// The positions of the users who call a function.
     pub fn callers(&self, machine: usize, kind: FunctionKind, function: &str) -> Vec<usize> {
-        let machine = &self.machines[machine];
+        let (is_stand_in, machine) = (self.is_stand_in(machine), &self.machines[machine]);
         if machine.excludes(function) {
             return Vec::new();
         }
@@ -112,6 +150,7 @@ impl Blueprint {
         let mut callers = Vec::new();
         for (position, user) in self.users.iter().enumerate() {
             let may_call = match &user.reach {
+                _ if is_stand_in => user.name == ROOT && function != RESPOND,
                 UserReach::Hook { machine: name, command } => {
                     *name == machine.name
                         && command == function

@@ -26,6 +26,8 @@ pub struct CallCoverage {
     pub reached: BTreeSet<String>,
     /// The reasons why messages or webhooks could never arrive.
     pub obstacles: BTreeSet<String>,
+    /// For each destination: why its last malformed request was denied.
+    pub malformed: BTreeMap<String, String>,
 }
 
 struct CoverageRow<'a> {
@@ -71,6 +73,8 @@ impl CallCoverage {
     /// The reasons why a run without a finding is no success.
     pub fn gaps(&self, blueprint: &Blueprint) -> Vec<String> {
         let (rows, mut gaps) = (self.rows(blueprint), Vec::from_iter(self.obstacles.iter().cloned()));
+        let unreached = self.malformed.iter().filter(|(target, _)| !self.reached.contains(*target));
+        gaps.extend(unreached.map(|(_, why)| why.clone()));
         for row in rows.iter().filter(|row| row.tally.accepted == 0 && !row.is_excluded) {
             let CoverageRow { machine, function, .. } = row;
             gaps.push(match &row.tally.last_refusal {

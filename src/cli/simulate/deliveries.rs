@@ -1,8 +1,8 @@
-//! The steps for timers, messages and webhooks.
+//! The steps for timers, messages, webhooks and requests.
 //!
 //! Promises: a machine's timers fire in the order of their times, and never early. The messages to a receiver
-//! arrive at most once and in order, and so do their outcomes. A webhook that has arrived ends as `answered`
-//! or `unknown`. It takes effect once however often it is repeated, as at a receiver that heeds its key.
+//! arrive at most once and in order, and so do their outcomes. A webhook or request that has taken effect
+//! ends as `answered` or `unknown`.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,6 @@ use super::script::{EntryName, Settlement, StepAction};
 use super::world::{SimulatedWorld, outcome_text};
 use crate::cli::duration;
 use crate::interface::migrations::{MIGRATIONS_QUERY, table_migrations};
-use crate::machine::environment;
 use crate::machine::outbox::{Entry, Kind, Lane, Receipt, Status};
 use crate::machine::outcome::Outcome;
 use crate::tables::INDEX_NOT_READY_CODE;
@@ -29,6 +28,10 @@ pub struct WaitingEntry {
     pub entry: Entry,
     /// The outcome at the receiver, once it has arrived there.
     pub arrival: Option<Receipt>,
+    /// How often it has arrived. A request that was over from its start has no attempts left.
+    pub attempts: usize,
+    /// For an event: the changes of its hook's machine at the last refusal.
+    pub refused_at: Option<u64>,
 }
 
 impl WaitingEntry {
@@ -38,8 +41,14 @@ impl WaitingEntry {
 
     /// The ways in which it can go wrong. Without a reply, those would leave it to an operator.
     pub fn faults(&self) -> &'static [Settlement] {
+        let is_request = self.entry.request.is_some();
         match (&self.entry.reply, &self.arrival, self.entry.kind()) {
             (None, ..) => &[],
+            (_, Some(_), _) if is_request => &[Settlement::Unknown, Settlement::Cut],
+            (_, None, _) if is_request && self.attempts > 0 => &[Settlement::Failed, Settlement::Unknown],
+            (_, None, _) if is_request => {
+                &[Settlement::Refused, Settlement::Failed, Settlement::Unknown, Settlement::Cut]
+            }
             (_, Some(_), _) => &[Settlement::Unknown],
             (_, None, Kind::Webhook) => &[Settlement::Refused, Settlement::Unknown],
             (_, None, _) => &[Settlement::Failed, Settlement::Unknown],
@@ -61,7 +70,10 @@ impl SimulatedWorld<'_> {
                     let name = EntryName { machine: position, target, cause: self.label, ordinal: 0 };
                     let ordinal = self.ordinals.entry(name.clone()).or_default();
                     *ordinal += 1;
-                    WaitingEntry { name: EntryName { ordinal: *ordinal, ..name }, entry, arrival: None }
+                    let name = EntryName { ordinal: *ordinal, ..name };
+                    let is_over = entry.request.as_ref().is_some_and(|it| it.is_over(self.now_ms));
+                    let attempts = if is_over { usize::MAX } else { 0 };
+                    WaitingEntry { name, entry, arrival: None, attempts, refused_at: None }
                 }
             };
             machine.waiting.insert(waiting.entry.id, waiting);
@@ -80,12 +92,12 @@ impl SimulatedWorld<'_> {
         })
     }
 
-    /// The webhooks, and the first message of each lane. With `is_delivery`, only undelivered ones count.
+    /// The webhooks, and the first message of each lane. With `is_delivery`, only those that can arrive.
     pub fn next_sent(&self, is_delivery: bool) -> impl Iterator<Item = &WaitingEntry> {
         let mut lanes = BTreeSet::new();
         let sent =
             self.machines.iter().flat_map(|machine| machine.waiting.values()).filter(|it| !it.is_timer());
-        sent.filter(move |it| !is_delivery || it.arrival.is_none()).filter(move |&it| {
+        sent.filter(move |it| !self.is_held(it) && (!is_delivery || self.may_arrive(it))).filter(move |&it| {
             it.entry.kind() == Kind::Webhook || lanes.insert((it.name.machine, &it.name.target))
         })
     }
@@ -93,8 +105,10 @@ impl SimulatedWorld<'_> {
     /// The next step towards an idle application; `None` if it is idle.
     pub fn unfinished(&self) -> Option<StepAction> {
         let timer = self.next_timers().find(|it| it.entry.due_ms <= self.now_ms);
-        let sent =
-            self.next_sent(false).next().map(|it| StepAction::Settle(it.name.clone(), Settlement::Normal(0)));
+        let sent = self.next_sent(false).next().map(|it| match self.hook_of(it) {
+            Some(_) => StepAction::Deliver(it.name.clone()),
+            None => StepAction::Settle(it.name.clone(), Settlement::Normal(0)),
+        });
         sent.or_else(|| timer.map(|it| StepAction::Fire(it.name.clone())))
             .or_else(|| self.next_occurrence(self.now_ms))
     }
@@ -139,34 +153,33 @@ impl SimulatedWorld<'_> {
     }
 
     pub fn deliver(&mut self, name: &EntryName) -> Result<Option<String>> {
-        let Some(sent) = self.find(name).filter(|it| it.arrival.is_none()).cloned() else { return Ok(None) };
-        let receipt = self.arrive(&sent)?;
+        let waiting = self.find(name).filter(|it| self.may_arrive(it)).cloned();
+        let Some(mut sent) = waiting.or_else(|| self.take_late_request(name)) else { return Ok(None) };
+        if let Some(hook) = self.hook_of(&sent) {
+            return self.send_event(&sent, hook).map(Some);
+        }
+        let receipt = self.attempt(&mut sent)?;
         let comment = comment(&sent.entry, &receipt);
-        self.machines[name.machine].waiting.entry(receipt.id).and_modify(|it| it.arrival = Some(receipt));
+        if self.find(name).is_some() {
+            self.machines[name.machine].waiting.insert(receipt.id, sent);
+        }
         Ok(Some(comment))
     }
 
     pub fn settle(&mut self, name: &EntryName, settlement: Settlement) -> Result<Option<String>> {
-        let Some(sent) = self.find(name).cloned() else { return Ok(None) };
-        let (entry, id) = (&sent.entry, sent.entry.id);
-        let receipt = match settlement {
-            Settlement::Normal(position) => {
-                let mut receipt = sent.arrival.clone().map_or_else(|| self.arrive(&sent), Ok)?;
-                if let Some(body) =
-                    self.responses(entry).get(position).filter(|_| receipt.status() == Status::Answered)
-                {
-                    receipt.body = body.clone().into();
-                }
-                receipt
-            }
-            fault if !sent.faults().contains(&fault) => return Ok(None),
-            Settlement::Refused => Receipt { code: 400, ..Receipt::new(id, Status::Refused, "{}") },
-            Settlement::Failed => {
-                Receipt::new(id, Status::Failed, "the command would exceed a limit of its user")
-            }
-            Settlement::Unknown => Receipt::new(id, Status::Unknown, "an attempt may have arrived"),
+        let is_possible = |it: &&WaitingEntry| {
+            self.hook_of(it).is_none()
+                && (matches!(settlement, Settlement::Normal(_)) || it.faults().contains(&settlement))
         };
-        let comment = comment(entry, &receipt);
+        let Some(mut sent) = self.find(name).filter(is_possible).cloned() else { return Ok(None) };
+        let receipt = self.outcome(&mut sent, settlement)?;
+        let comment = comment(&sent.entry, &receipt);
+        self.end(&sent, receipt)?;
+        Ok(Some(comment))
+    }
+
+    /// Gives an entry's outcome to its sender.
+    pub fn end(&mut self, WaitingEntry { name, entry, .. }: &WaitingEntry, receipt: Receipt) -> Result<()> {
         let (attempt, done) = self.machines[name.machine].host.settle(receipt)?;
         if let Some(reply) = &entry.reply {
             self.after_task(name.machine, reply, (attempt, done))?;
@@ -182,7 +195,7 @@ impl SimulatedWorld<'_> {
                 self.record(upgraded.unwrap_or(name.machine), title, vec![failure.reason]);
             }
         }
-        Ok(Some(comment))
+        Ok(())
     }
 
     fn receiver(&self, entry: &Entry) -> Option<usize> {
@@ -195,10 +208,17 @@ impl SimulatedWorld<'_> {
         bodies.filter(|_| self.receiver(entry).is_none()).map_or(&[], Vec::as_slice)
     }
 
-    /// Lets a message or webhook take effect, and returns its outcome.
-    fn arrive(&mut self, WaitingEntry { name, entry, .. }: &WaitingEntry) -> Result<Receipt> {
+    /// Lets an entry arrive, and notes the outcome in it.
+    pub fn attempt(&mut self, sent: &mut WaitingEntry) -> Result<Receipt> {
+        let receipt = self.arrive(sent)?;
+        (sent.arrival, sent.attempts) = (Some(receipt.clone()), sent.attempts + 1);
+        Ok(receipt)
+    }
+
+    fn arrive(&mut self, sent: &WaitingEntry) -> Result<Receipt> {
+        let WaitingEntry { name, entry, .. } = sent;
         let sender = &self.blueprint.machines[name.machine].name;
-        let Some(receiver) = self.receiver(entry) else { return Ok(self.arrive_outside(sender, entry)) };
+        let Some(receiver) = self.receiver(entry) else { return self.arrive_outside(sender, sent) };
         let function = self.function_of(receiver, &entry.payload);
         let host = &mut self.machines[receiver].host;
         host.set_user(sender);
@@ -212,36 +232,6 @@ impl SimulatedWorld<'_> {
             }
             failed => Receipt::new(entry.id, Status::Failed, outcome_text(&failed)),
         })
-    }
-
-    /// A file without destinations leaves them to the operator, so that any of them may exist.
-    fn arrive_outside(&mut self, sender: &str, entry: &Entry) -> Receipt {
-        let (is_webhook, target) = (entry.kind() == Kind::Webhook, &entry.target);
-        let destinations = &self.blueprint.application.access.destinations;
-        let exists = !self.responses(entry).is_empty() || is_webhook && destinations.is_empty();
-        let (status, why) = match destinations.iter().find(|(_, it)| is_webhook && it.name == *target) {
-            Some((_, it)) if !it.machines.iter().any(|pattern| environment::matches(pattern, sender)) => (
-                Status::Denied,
-                format!("{sender} may not post to {target}: add it to the destination's `machines`"),
-            ),
-            None if !exists => {
-                let remedy = "add it, or give its `responses` in `[simulate]`";
-                (
-                    Status::UnknownReceiver,
-                    format!("{sender} sends to {target}, which the file lacks: {remedy}"),
-                )
-            }
-            _ => {
-                self.received.entry(target.clone()).or_default().push(entry.payload.clone());
-                self.coverage.reached.insert(target.clone());
-                return Receipt {
-                    code: if is_webhook { 200 } else { 0 },
-                    ..Receipt::new(entry.id, Status::Answered, "{}")
-                };
-            }
-        };
-        self.coverage.obstacles.insert(why.clone());
-        Receipt::new(entry.id, status, why)
     }
 
     /// Counts a timer or reply, and reports its failure.
@@ -280,6 +270,13 @@ impl SimulatedWorld<'_> {
 
 fn comment(entry: &Entry, receipt: &Receipt) -> String {
     let payload = String::from_utf8_lossy(&entry.payload);
+    if let Some(request) = &entry.request {
+        let note = if request.is_cancelled { ", cancelled" } else { "" };
+        return match receipt.code {
+            0 => format!("{request}{note}: {receipt}"),
+            code => format!("{request}{note}: {code} {}", String::from_utf8_lossy(&receipt.body)),
+        };
+    }
     match receipt.status() {
         Status::Refused if entry.kind() == Kind::Message => format!("{payload}, {receipt}"),
         Status::Answered if entry.kind() == Kind::Webhook => format!("{payload}, answered {receipt}"),

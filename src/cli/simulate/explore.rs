@@ -156,10 +156,11 @@ impl<'a> Explorer<'a> {
     }
 
     fn delivery(&mut self) -> Option<StepAction> {
-        let deliveries = self.world.next_sent(true).map(|it| ((it, true), 1));
+        let deliveries =
+            self.world.next_sent(true).chain(self.world.late_requests()).map(|it| ((it, true), 1));
         let options = deliveries.chain(self.world.next_sent(false).map(|it| ((it, false), 2))).collect();
         let (sent, is_delivery) = weighted(&mut self.random, options)?;
-        if is_delivery {
+        if is_delivery || self.world.hook_of(sent).is_some() {
             return Some(StepAction::Deliver(sent.name.clone()));
         }
         let rarity = if sent.entry.kind() == Kind::Webhook { 1 } else { 4 };

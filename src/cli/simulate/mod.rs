@@ -1,13 +1,13 @@
 //! `statehouse simulate`: searches for an application's bugs, with its real components in memory.
 //!
 //! Promises: the output is a function of the components, the application's file and the seed. Only what a
-//! cluster can do happens to timers, messages and webhooks. Must never open a socket.
+//! cluster can do happens to timers, messages, webhooks and requests. Must never open a socket.
 //!
 //! # Layout
 //! - `blueprint`: builds and loads the application; `callers`: its users and their rights
 //! - `script`: steps, and their text
 //! - `world`: takes steps; `deliveries`: those for outboxes; `invariants`: the checks after each
-//! - `bindings`: hooks and schedules
+//! - `bindings`: hooks and schedules; `requests`: attempts at other services; `stand_ins`: those services
 //! - `explore`: chooses steps; `arguments`: chooses the arguments of calls
 //! - `shrink`: shortens a failing script; `coverage`: counts calls, and lists the parts that were not reached
 
@@ -19,8 +19,10 @@ mod coverage;
 mod deliveries;
 mod explore;
 mod invariants;
+mod requests;
 mod script;
 mod shrink;
+mod stand_ins;
 mod world;
 
 use std::path::{Path, PathBuf};
@@ -86,7 +88,7 @@ impl Simulate {
         let has_passed = story.is_none() && gaps.is_empty();
         let mut report = json!({
             "passed": has_passed, "seed": self.seed, "steps": coverage.steps, "finding": null,
-            "functions": coverage.to_json(blueprint), "not_reached": gaps,
+            "functions": coverage.to_json(blueprint), "not_reached": gaps, "notes": blueprint.notes,
         });
         let mut lines = vec![String::new()];
         let mut saved = Ok(());
@@ -106,6 +108,7 @@ impl Simulate {
             lines.extend(gaps.iter().map(|gap| format!("  {gap}")));
             lines.push("Give more --steps, or add `examples`, `users` or `exclude` to `[simulate]`.".into());
         }
+        lines.extend(blueprint.notes.iter().map(|note| format!("Note: {note}.")));
         let printed = if global.json { Ok(()) } else { coverage.print(blueprint) };
         let printed = printed.and_then(|()| global.print(report, lines.join("\n")));
         saved?;

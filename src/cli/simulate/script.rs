@@ -35,7 +35,7 @@ pub enum StepAction {
     Wait(u64),
     /// Fires a timer, and first moves the clock to its time.
     Fire(EntryName),
-    /// A message or webhook takes effect, but its sender does not know yet.
+    /// A message, webhook, request or event takes effect, but its sender does not know yet.
     Deliver(EntryName),
     /// The sender receives the outcome.
     Settle(EntryName, Settlement),
@@ -69,16 +69,22 @@ pub struct EntryName {
 pub enum Settlement {
     /// It takes effect, and has the receiver's outcome. A stand-in gives the response at this position.
     Normal(usize),
-    /// A webhook is refused, and has no effect.
+    /// A webhook or request is refused, and has no effect.
     Refused,
-    /// A message exceeds a limit of its receiver, and has no effect.
+    /// A message exceeds a limit of its receiver, or a request gets no connection in time. It has no effect.
     Failed,
     /// It has taken effect only if it was delivered.
     Unknown,
+    /// A request takes effect, and its response is too long.
+    Cut,
 }
 
-const FAULTS: [(&str, Settlement); 3] =
-    [("refused", Settlement::Refused), ("failed", Settlement::Failed), ("unknown", Settlement::Unknown)];
+const FAULTS: [(&str, Settlement); 4] = [
+    ("refused", Settlement::Refused),
+    ("failed", Settlement::Failed),
+    ("unknown", Settlement::Unknown),
+    ("cut", Settlement::Cut),
+];
 
 impl StepAction {
     /// Visits the numbers and strings in the arguments.
@@ -220,7 +226,7 @@ fn parse_action(blueprint: &Blueprint, line: &str) -> Result<StepAction, String>
                     let fault = FAULTS.iter().find(|(word, _)| outcome == [*word]);
                     fault
                         .ok_or(format!(
-                            "the outcomes are refused, failed, unknown, and response 1 to {responses}"
+                            "the outcomes are refused, failed, unknown, cut, and response 1 to {responses}"
                         ))?
                         .1
                 }

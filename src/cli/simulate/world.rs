@@ -95,6 +95,10 @@ pub struct SimulatedWorld<'a> {
     pub ordinals: BTreeMap<EntryName, usize>,
     /// The bodies that have taken effect at each stand-in, in that order.
     pub received: BTreeMap<String, Vec<Bytes>>,
+    /// The idempotency keys that each destination has seen, and the ids that each hook's user has accepted.
+    pub known_keys: BTreeSet<(String, String)>,
+    /// The requests that ended as `unknown` before they arrived, each with the last time at which it can.
+    pub abandoned: BTreeMap<EntryName, (u64, WaitingEntry)>,
     /// For each invariant: the changes of its inputs at its last check.
     pub checked: Vec<Option<u64>>,
     /// The next occurrence of each schedule.
@@ -131,6 +135,8 @@ impl<'a> SimulatedWorld<'a> {
             last_label: 0,
             ordinals: BTreeMap::new(),
             received: BTreeMap::new(),
+            known_keys: BTreeSet::new(),
+            abandoned: BTreeMap::new(),
             checked: vec![None; blueprint.invariants.len()],
             occurrences_ms: vec![None; blueprint.schedules.len()],
             applied_events: BTreeSet::new(),

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{claims, quoted};
 
 /// The claims that list OAuth's scopes in one text, separated by spaces.
-const SCOPE_CLAIMS: [&str; 2] = ["scope", "scp"];
+pub(super) const SCOPE_CLAIMS: [&str; 2] = ["scope", "scp"];
 
 /// Tests that must all pass.
 pub struct ClaimCondition<'t>(Vec<ClaimTest<'t>>);
@@ -46,6 +46,29 @@ impl<'t> ClaimCondition<'t> {
     /// The names of the claims that it tests.
     pub fn claims(&self) -> impl Iterator<Item = &'t str> {
         self.0.iter().map(|test| test.claim)
+    }
+
+    /// For each test that fails: its claim, and a value that would pass. Two numbers in a row give the same
+    /// value, as for colleagues, unless it replaces a personal one such as an address.
+    pub(super) fn samples(&self, all: &Value, number: usize) -> Vec<(&'t str, String)> {
+        let mut samples = Vec::new();
+        for test in &self.0 {
+            let value = claims::read(all, test.claim).ok().flatten();
+            if value.is_some_and(|value| test.matches(value) != test.is_negated) {
+                continue;
+            }
+            let number = if value.is_some() { number } else { number / 2 };
+            let sample = match &test.alternatives[number % test.alternatives.len()] {
+                ValuePattern::Exact(value) if !test.is_negated => value.clone(),
+                ValuePattern::Wildcard(start, end) if !test.is_negated => format!("{start}x{number}{end}"),
+                ValuePattern::Exact(value) if value == "true" || value == "false" => {
+                    (value == "false").to_string()
+                }
+                _ => format!("x{number}"),
+            };
+            samples.push((test.claim, sample));
+        }
+        samples
     }
 
     /// The first claim that fails its test. The error says why a claim cannot be read.

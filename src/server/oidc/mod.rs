@@ -6,6 +6,7 @@
 //! - `discovery`: fetches a provider's keys; `keys`: reads key sets
 //! - `token`: verifies tokens; `cache`: remembers the verified ones
 //! - `parties`: chooses a token's issuer; `claims`: derives its user; `condition`: tests its claims
+//! - `sample`: invents users for simulations
 
 mod cache;
 mod claims;
@@ -13,6 +14,7 @@ mod condition;
 mod discovery;
 mod keys;
 mod parties;
+mod sample;
 #[cfg(test)]
 mod tests;
 mod token;
@@ -22,6 +24,7 @@ pub(crate) use self::claims::CHOSEN_CLAIMS;
 pub use self::condition::ClaimCondition;
 pub(crate) use self::discovery::Discovery;
 pub use self::keys::parse_key_set;
+pub use self::sample::SampleUser;
 pub use self::token::EndUser;
 pub(crate) use self::token::{UnverifiedToken, is_foreign};
 use crate::access::{DEVELOPMENT_ISSUER, Issuer, StrangerLimits};

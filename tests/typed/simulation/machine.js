@@ -54,6 +54,31 @@ export const report = command({ args: { body: t.string } }, ({ body }, { user })
 
 export const sweep = command({ args: { at: t.timestamp } }, ({ at }) => crashIf(at.getUTCDate() === 2));
 
+export const order = command({}, (_, { request }) => {
+  request("shop", { method: "POST", path: ["orders"] }, ordered.with({}));
+});
+export const ordered = task({}, (_, { outcome, response }) => {
+  crashIf(
+    outcome?.status === "unknown" && outcome.code === 404 && response?.headers.get("x-attempt") === "2",
+  );
+});
+
+export const fetch = command({}, (_, { request }) => void request("rates", { path: [] }, fetched.with({})));
+export const fetched = task({}, (_, { outcome }) => void (outcome?.code === 200 && JSON.parse(outcome.text)));
+
+// As a stand-in, it refuses the repetition of a request, and reports the events of a parcel.
+const Fields = t.map(t.string, t.string);
+const Response = t.record("response", { status: t.u16, body: t.string, headers: Fields });
+export const respond = command({ args: { headers: Fields }, returns: Response }, ({ headers }) => {
+  const key = String(headers.get("idempotency-key"));
+  const attempt = (marks.get(key) ?? 0n) + 1n;
+  marks.set(key, attempt);
+  return { status: attempt > 1n ? 404 : 200, body: "", headers: new Map([["X-Attempt", `${attempt}`]]) };
+});
+export const ship = command({}, (_, { post }) => {
+  for (const event of ["sent", "returned"]) post("bank", new TextEncoder().encode(event));
+});
+
 export const spin = command({}, () => {
   for (;;);
 });
