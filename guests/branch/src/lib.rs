@@ -1,12 +1,13 @@
 //! A branch of a bank, for the test of the whole system in `tests/lockstep/system`.
 //!
-//! Each message and each webhook moves one coin. The branch detects no duplicates of its own, so its books
-//! show every input that the host loses or repeats.
+//! Each message, webhook and request moves one coin. The branch detects no duplicates of its own, so its
+//! books show every input that the host loses or repeats.
 
 use std::hint::black_box;
 use std::time::Duration;
 
-use statehouse_guest::typed::{Context, Status, Table, Type, View, by, machine, remote};
+use statehouse_guest::typed::chrono::{DateTime, Utc};
+use statehouse_guest::typed::{Context, Request, Status, Table, Type, View, by, machine, remote};
 
 use self::branch::BOOKS;
 
@@ -15,9 +16,15 @@ static MARKER: [u8; 16] = *b"branch-version:0";
 
 const PROVIDER: &str = "provider";
 const HAS_ROOM: &str = "the outbox has room";
+/// The interval of the schedule.
+const BEAT_SECONDS: u32 = 10;
+/// A schedule begins anew if the clocks have gone back by more than this.
+const REWIND_SECONDS_MIN: u32 = 3_500;
 
 /// The coins that each standing order has yet to send.
 const REMAINING: Table<String, i32> = Table::new("remaining");
+/// The last occurrence of the schedule, in seconds since 1970.
+const LAST_BEAT: Table<u8, u32> = Table::new("last-beat");
 const BALLAST: Table<u32, String> = Table::new("ballast");
 
 #[derive(Type)]
@@ -25,12 +32,14 @@ struct Item {
     amount: i32,
 }
 
-/// A request to the payment provider, which answers with the order if it has taken the coin.
+/// An instruction to the payment provider, which answers with the order if it has taken the coin.
 #[derive(Type)]
-enum Request {
+enum Instruction {
     Pay(String),
     /// Makes the outcome of an order final: the provider takes no coin for it afterwards.
     Close(String),
+    /// Says that the request with this name has failed, so the provider must not have seen it.
+    Disown(String),
 }
 
 #[remote]
@@ -95,7 +104,39 @@ pub mod branch {
     fn pay(ctx: &Context, order: &str) {
         book(ctx, "balance", "held", 1);
         add(ctx, "payments", 1);
-        ctx.post(PROVIDER, &Request::Pay(order.into()), Some(Machine::paid(order, false))).expect(HAS_ROOM);
+        ctx.post(PROVIDER, &Instruction::Pay(order.into()), Some(Machine::paid(order, false)))
+            .expect(HAS_ROOM);
+    }
+
+    /// Like `pay`, with a request. A timer cancels it, unless it has ended by then.
+    #[command]
+    fn charge(ctx: &Context, order: &str, deadline_ms: u32, cancel_ms: u32) {
+        book(ctx, "balance", "held", 1);
+        add(ctx, "payments", 1);
+        // An order that runs again after a restore makes another request.
+        let name = format!("{order}-{}", ctx.now().timestamp_millis());
+        let request = Request::new("PUT", ["charges", name.as_str()])
+            .json(&Instruction::Pay(order.into()))
+            .deadline(Duration::from_millis(deadline_ms.into()));
+        let id = ctx.request(PROVIDER, &request, Machine::charged(order, &name)).expect(HAS_ROOM);
+        ctx.after(Duration::from_millis(cancel_ms.into()), Machine::give_up(id)).expect(HAS_ROOM);
+    }
+
+    /// The command of a hook. An event begins with the branch that gets a coin.
+    #[command]
+    fn receive(ctx: &Context, body: &str) {
+        transfer(ctx, body.split(' ').next().unwrap_or_default());
+    }
+
+    /// The command of a schedule.
+    #[command]
+    fn beat(ctx: &Context, at: DateTime<Utc>) {
+        let (seconds, last) = (at.timestamp() as u32, last_beat(ctx));
+        let follows = last == 0 || seconds == last + BEAT_SECONDS || seconds + REWIND_SECONDS_MIN < last;
+        if !follows || at > ctx.now() {
+            add(ctx, &format!("wrong beat {seconds} after {last}"), 1);
+        }
+        LAST_BEAT.set(ctx, 0, seconds);
     }
 
     /// Receives a coin. Each sender numbers its coins.
@@ -147,9 +188,32 @@ pub mod branch {
             Status::Refused | Status::Denied if !is_closing => book(ctx, "held", "balance", 1),
             _ => {
                 let reply = Some(Machine::paid(order, true));
-                ctx.post(PROVIDER, &Request::Close(order.into()), reply).expect(HAS_ROOM);
+                ctx.post(PROVIDER, &Instruction::Close(order.into()), reply).expect(HAS_ROOM);
             }
         }
+    }
+
+    #[task]
+    fn give_up(ctx: &Context, request: u64) {
+        ctx.cancel(request);
+    }
+
+    /// The order is closed even after `failed`, because it may have been paid before a restore.
+    #[task]
+    fn charged(ctx: &Context, order: &str, name: &str) {
+        match ctx.outcome().expect("the task is a reply").status {
+            Status::Failed => {
+                _ = ctx.post(PROVIDER, &Instruction::Disown(name.into()), None).expect(HAS_ROOM)
+            }
+            Status::Denied | Status::UnknownReceiver => _ = add(ctx, "wrong replies", 1),
+            _ => {}
+        }
+        paid(ctx, order, false);
+    }
+
+    #[query]
+    fn last_beat(view: &View) -> u32 {
+        LAST_BEAT.get(view, 0).unwrap_or_default()
     }
 
     /// All items of the books, by their amounts. A missing one is zero.
