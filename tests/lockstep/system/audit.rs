@@ -2,11 +2,13 @@
 //! records, the other machines' books, and the announcements of the operator's commands.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::UNIX_EPOCH;
 
 use serde_json::Value;
 
 use super::operator::items;
-use super::{COINS, MACHINES, System, WAIT};
+use super::outages::CLOCK_SHIFT_S_MAX;
+use super::{BEAT_SECONDS, COINS, MACHINES, System, WAIT};
 
 /// Items of the machines' books, under the names that the guest gives them.
 #[derive(Clone, Default)]
@@ -56,6 +58,7 @@ impl System {
             orders.iter().for_each(|order| expected.add(machine, &order.effect.0, order.effect.1));
         }
         self.drain();
+        self.wait_for_schedules(0);
         for machine in MACHINES {
             expected.add(machine, "paid", self.provider.taken_from(machine));
             for sender in MACHINES {
@@ -70,7 +73,7 @@ impl System {
         if surplus != announced {
             faults.push(format!("the total is off by {surplus:+}, and {announced:+} was announced"));
         }
-        faults.extend(self.provider.reused_keys().iter().map(|key| format!("webhooks share the key {key}")));
+        faults.extend(self.provider.faults());
         assert!(faults.is_empty(), "the audit has failed:\n{}", faults.join("\n"));
         for machine in MACHINES {
             self.operator.run(&format!("machine verify {machine}"));
@@ -94,6 +97,18 @@ impl System {
             }
             Ok(())
         });
+    }
+
+    /// Waits until the schedules have caught up with clocks that are `ahead_s` from the operator's. The guest
+    /// books every occurrence that does not follow the one before.
+    pub fn wait_for_schedules(&mut self, ahead_s: i64) {
+        let now_s = UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs() as i64 + ahead_s;
+        for machine in MACHINES {
+            WAIT.every_ms(500).until(&format!("the schedule of {machine} catches up"), || {
+                let last = self.operator.run(&format!("call {machine} last-beat"))["ok"].as_i64();
+                last >= Some(now_s - CLOCK_SHIFT_S_MAX - BEAT_SECONDS)
+            });
+        }
     }
 
     fn read_books(&mut self) -> Books {

@@ -179,6 +179,8 @@ pub fn step_all_clocks(system: &mut System) {
         |problem: &Value| problem["check"] == "machine_time" && problem.to_string().contains("hours");
     trial.consult("all machines have followed", |problems| !problems.iter().any(is_of_time));
     check_lease(&mut trial);
+    // A schedule that is over an hour ahead begins anew when the clocks return.
+    trial.system.wait_for_schedules(HOUR_S + 600);
 
     step(trial.system, -2 * HOUR_S);
     trial.expect("machine_time", "`statehouse machine rewind --all`");

@@ -1,5 +1,5 @@
 //! The load: each machine has a customer, which sends one order after another over HTTP. It repeats an order
-//! with its idempotency key, at any node, until it has an answer.
+//! at any node until it has an answer: with its idempotency key, or as a signed event of a hook.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -7,10 +7,11 @@ use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use aws_lc_rs::hmac;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::{Counts, MACHINES, WAIT};
+use super::{Counts, HOOK_SECRET, MACHINES, WAIT};
 use crate::harness::random::Random;
 
 /// The pause between a customer's orders, unless the test waits for them.
@@ -18,6 +19,8 @@ const PAUSE: Duration = Duration::from_secs(2);
 const PAUSE_IN_RUSH: Duration = Duration::from_millis(40);
 /// The time limit of an order's first attempt. Each attempt that reaches its limit adds as much.
 const TIMEOUT: Duration = Duration::from_millis(500);
+/// The command of each machine's hook.
+const RECEIVE: &str = "receive";
 
 #[derive(Clone)]
 pub struct Order {
@@ -33,10 +36,16 @@ impl Order {
         let key = format!("{machine}-{number}");
         let to = random.pick(&Vec::from_iter(MACHINES.into_iter().filter(|&other| other != machine)));
         let (ms, sent) = (1 + random.below(300), format!("sent to {to}"));
-        let (function, arguments, effect) = match random.below(6) {
+        let (function, arguments, effect) = match random.below(8) {
             0 => ("pay", json!({ "order": key }), ("payments".into(), 1)),
             1 => ("postpone", json!({ "to": to, "ms": 3 * ms }), (sent, 1)),
             2 => ("spread", json!({ "order": key, "to": to, "coins": 3, "ms": ms }), (sent, 3)),
+            3 => {
+                let [deadline, cancel] = random.pick(&[[2_500, 2_500], [2_500, ms], [ms, 1_000], [2_500, 0]]);
+                let arguments = json!({ "order": key, "deadline-ms": deadline, "cancel-ms": cancel });
+                ("charge", arguments, ("payments".into(), 1))
+            }
+            4 | 5 => (RECEIVE, json!(format!("{to} {key}")), (sent, 1)),
             _ => ("transfer", json!({ "to": to }), (sent, 1)),
         };
         Order { key, function, arguments, effect }
@@ -154,6 +163,7 @@ fn keep_ordering(
             customer.last_error = response;
         } else if customer.next == number {
             counts.add("orders: acknowledged, with repetitions", 1);
+            counts.add("orders: of those, events of hooks", (order.function == RECEIVE).into());
             (customer.next, ordered, timeout) = (number + 1, Instant::now(), TIMEOUT);
         }
     }
@@ -161,10 +171,18 @@ fn keep_ordering(
 
 /// Returns the response with its head.
 fn post(mut stream: TcpStream, machine: &str, order: &Order, timeout: Duration) -> io::Result<String> {
-    let (Order { key, function, .. }, body) = (order, order.arguments.to_string());
+    let Order { key, function, arguments, .. } = order;
+    let body = arguments.as_str().map_or_else(|| arguments.to_string(), String::from);
+    let (path, header) = if *function == RECEIVE {
+        let signature =
+            hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, HOOK_SECRET.as_bytes()), body.as_bytes());
+        (format!("hooks/{machine}"), format!("X-Hub-Signature-256: sha256={}", hex::encode(signature)))
+    } else {
+        (format!("machines/{machine}/{function}"), format!("Idempotency-Key: {key}"))
+    };
     let request = format!(
-        "POST /v1/machines/{machine}/{function} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
-         Idempotency-Key: {key}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+        "POST /v1/{path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
+         {header}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
     stream.set_read_timeout(Some(timeout))?;

@@ -1,6 +1,6 @@
-//! The test of the whole system: machines of `guests/branch` move coins by commands, timers, messages and
-//! webhooks, while nodes fail and an operator applies the manual's remedies. The total must be exact, or
-//! differ by exactly the amount that a command has announced.
+//! The test of the whole system: machines of `guests/branch` move coins by commands, hooks, timers, messages,
+//! webhooks and requests, while nodes fail and an operator applies the manual's remedies. The total must be
+//! exact, or differ by exactly the amount that a command has announced. No schedule may skip or repeat.
 //!
 //! A round takes each of the [`STEPS`] once, in random order. `make test` runs one round, and
 //!
@@ -12,7 +12,7 @@
 //! To add a feature, write a function like those in `remedies`, and list it in [`STEPS`].
 //!
 //! # Layout
-//! - `customers` send commands, `provider` receives webhooks, and `operator` runs the command line
+//! - `customers` send orders, `provider` receives payments, and `operator` runs the command line
 //! - `outages`, `bad_nodes`, `membership`, `remedies`, `tables` and `schemas` have the steps
 //! - `trial` checks during a fault that `doctor` tells the truth, and `service` that all clients go on
 //! - `audit` compares the machines' books with the records of the customers and the provider
@@ -89,6 +89,10 @@ const MACHINES: [&str; 4] = ["north", "east", "south", "west"];
 const COINS: i64 = 1_000_000;
 /// The versions of the guest, which behave alike.
 const VERSIONS: u8 = 3;
+/// The interval of each machine's schedule, which the guest also knows.
+const BEAT_SECONDS: i64 = 10;
+/// It signs the events of all hooks, and the provider's webhooks.
+const HOOK_SECRET: &str = "whsec_b25seSBmb3IgdGhlIHRlc3Qgb2YgdGhlIHN5c3RlbQ==";
 
 /// Node `n` is in zone `n % ZONES`. Each zone has one or two members.
 const ZONES: usize = 3;
@@ -161,16 +165,34 @@ impl System {
     }
 
     fn deploy(&mut self) {
-        let (url, machines) = (&self.provider.url, MACHINES.join(" "));
-        self.operator.change(&format!("destination set provider {url} --machine {machines}"));
-        let module = self.module(0);
+        let (url, module) = (&self.provider.url, self.module(0));
+        let mut file = format!(
+            "application = 'bank'\n[destinations.provider]\nurl = '{url}'\nmachines = {MACHINES:?}\n\
+             secret.file = 'secret'\nallow = ['PUT /charges/*']\n"
+        );
         // Backups read small machines together, and the others one after another.
         for (machine, ballast) in MACHINES.into_iter().zip([0, 0, 100, 100]) {
-            let init = format!(r#"{{"coins":{COINS},"ballast":{ballast}}}"#);
-            let create =
-                format!("machine create {machine} --module {module} --init {init} --set delivery_attempts=2");
-            self.operator.change_unless(&create, &["ALREADY_EXISTS"]);
+            file += &format!(
+                r#"
+                [machines.{machine}]
+                module = "{module}"
+                init = '{{"coins":{COINS},"ballast":{ballast}}}'
+                settings.delivery_attempts = 2
+                [hooks.{machine}]
+                machine = "{machine}"
+                command = "receive"
+                scheme = "hmac"
+                secret.file = "secret"
+                [schedules.{machine}]
+                machine = "{machine}"
+                command = "beat"
+                cron = "*/{BEAT_SECONDS} * * * * *"
+                "#
+            );
         }
+        write_file(&self.directory, "secret", HOOK_SECRET);
+        write_file(&self.directory, "statehouse.toml", file);
+        self.operator.change("deploy --without-users");
     }
 
     /// Writes a version of the guest to the operator's directory. Returns the file's name.

@@ -7,7 +7,7 @@ use crate::harness::random::Random;
 use crate::links::Cut;
 
 /// The most that a node's clock differs from the operator's.
-const CLOCK_SHIFT_S_MAX: i64 = 30;
+pub const CLOCK_SHIFT_S_MAX: i64 = 30;
 
 pub fn clock_shift_s(random: &mut Random) -> i64 {
     random.below(2 * CLOCK_SHIFT_S_MAX as u64 + 1) as i64 - CLOCK_SHIFT_S_MAX

@@ -1,8 +1,8 @@
-//! The receiver of the webhooks: a payment provider that keeps correct books behind an unreliable proxy.
+//! The receiver of webhooks and requests: a payment provider with correct books behind an unreliable proxy.
 //!
 //! It takes at most one coin for each order, as the manual advises for senders that may be restored.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -39,7 +39,9 @@ struct Records {
     webhooks: HashMap<String, Webhook>,
     /// Whether the coin was taken, for each order that is decided.
     orders: HashMap<String, bool>,
-    reused_keys: Vec<String>,
+    /// The names of the requests that have arrived.
+    requests: HashSet<String>,
+    faults: Vec<String>,
 }
 
 impl Records {
@@ -51,14 +53,21 @@ impl Records {
         let webhook = self.webhooks.entry(key.clone()).or_insert(new);
         webhook.attempts += 1;
         if webhook.request != request {
-            self.reused_keys.push(format!("{key} for {} and {request}", webhook.request));
+            self.faults.push(format!("{} and {request} share the key {key}", webhook.request));
+        }
+        if let Some(name) = request["disown"].as_str() {
+            counts.add("requests: failed without arriving", 1);
+            if self.requests.contains(name) {
+                self.faults.push(format!("the request {name} has arrived, but ended as `failed`"));
+            }
+            return Some(("200 OK", String::new()));
         }
         let mut decide = |order: &str, takes| *self.orders.entry(order.into()).or_insert(takes);
         if let Some(order) = request["close"].as_str() {
             counts.add("webhook requests: after an unknown outcome", 1);
             return Some(("200 OK", if decide(order, false) { order.into() } else { String::new() }));
         }
-        let order = request["pay"].as_str().expect("the guest has two requests");
+        let order = request["pay"].as_str().expect("the guest has three instructions");
         counts.add(&format!("webhook requests: {:?}", webhook.treatment), 1);
         let status = match (webhook.treatment, webhook.attempts) {
             (Treatment::Throttle, 1) => "429 Too Many Requests\r\nRetry-After: 1",
@@ -101,9 +110,9 @@ impl Provider {
             as i64
     }
 
-    /// The idempotency keys that came with different requests.
-    pub fn reused_keys(&self) -> Vec<String> {
-        self.records.lock().reused_keys.clone()
+    /// The broken promises that the provider has seen.
+    pub fn faults(&self) -> Vec<String> {
+        self.records.lock().faults.clone()
     }
 }
 
@@ -117,6 +126,10 @@ async fn serve(stream: TcpStream, records: Arc<Mutex<Records>>, counts: Counts) 
     let mut body = vec![0; header("content-length: ").parse().expect("a length")];
     stream.read_exact(&mut body).await.ok()?;
     let request = serde_json::from_slice(&body).expect("the guest posts JSON");
+    if let Some((name, _)) = head.strip_prefix("PUT /charges/").and_then(|rest| rest.split_once(' ')) {
+        counts.add("requests: attempts that arrived", 1);
+        records.lock().requests.insert(name.into());
+    }
     let (status, body) = records.lock().respond(header("idempotency-key: ").into(), request, &counts)?;
     let response =
         format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len());
