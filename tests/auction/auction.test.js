@@ -109,7 +109,20 @@ describe("npm start", () => {
   it("a lot closes and is paid", async () => {
     await sellQuickly(node, ann, bob, "<b>Vase</b>", 30);
     await see(part(bob, "Your bids"), "Won and paid<b>Vase</b>");
-    await started.printed(/charged .*"user":"dev:Bob","euros":30/);
+    await started.printed(/charged dev:Bob 3000 cents/);
+  });
+
+  it("the list of lots has pages, which stay live", async () => {
+    const sell = (title, seconds) => call(ann, node, "offer", { title, price: 1, seconds });
+    for (let n = 1; n <= 30; n++) await sell(`Spoon ${n}`, 7200 + n);
+    await ann.reload();
+    await click(ann, "More lots");
+    await sell("Fork", 7000);
+    await see(ann, "Spoon 23");
+    await click(ann, "More lots");
+    await Promise.all([see(ann, "Fork"), see(ann, "Spoon 30")]);
+    const spoons = Array.from({ length: 30 }, (_, n) => `Spoon ${n + 1}`);
+    assert.deepEqual(await ann.locator("h3").allTextContents(), [LAMP, "Fork", ...spoons]);
   });
 
   it("the client builds in Vite's unchanged template", async () => {
@@ -152,12 +165,13 @@ describe("npm start", () => {
     await see(page, "none, none");
   });
 
-  it("Ctrl-C frees all ports, and the machine's tests pass", async () => {
+  it("Ctrl-C frees all ports, and the machine's tests and its simulation pass", async () => {
     for (const context of browser.contexts()) await context.close();
     started.kill("SIGINT");
     await once(started.child, "close");
     for (const address of [url, node, ports[5174].url]) await assert.rejects(fetch(address));
     await run("npm", ["test"], app);
+    await cli("simulate", app, "--steps", "1500");
   });
 });
 
@@ -239,37 +253,45 @@ describe("statehouse dev", () => {
   });
 });
 
-describe("three nodes with TLS and a provider", () => {
-  let nodes, origins, provider, payments, ann, bob, cleo;
-  const address = (n) => `https://${nodes[n % 3].http}`;
+describe("three nodes that serve the page, with stand-ins for login and payments", () => {
+  const nodes = [];
+  let provider, payments, ann, bob, cleo;
+  const address = (n) => nodes[n].url;
   before(async () => {
-    // Each origin's page begins at another node.
-    const page = (n) =>
-      host(`${app}/web/dist`, (text) => text.replaceAll("THE_NODES", [n, n + 1, n + 2].map(address)));
-    origins = await Promise.all([0, 1, 2].map(page));
-    provider = await startProvider(origins);
-    const options = ["--auto-tls", "--http-origins", origins.join(",")];
-    nodes = [await serve("a", ...options)];
-    for (const name of ["b", "c"]) {
-      for (const file of ["ca.pem", "ca-key.pem"])
+    const subject = "-subj /CN=test -addext subjectAltName=IP:127.0.0.1";
+    await run(
+      "openssl",
+      `req -x509 -newkey rsa:2048 -nodes ${subject} -keyout key.pem -out cert.pem`.split(" "),
+    );
+    // Without a name that leads to all nodes, each is an origin of its own.
+    const options =
+      "--auto-tls --public=127.0.0.1:0 --public-cert=cert.pem --public-key=key.pem --http-origins=*";
+    for (const name of ["a", "b", "c"]) {
+      for (const file of name === "a" ? [] : ["ca.pem", "ca-key.pem"])
         fs.cpSync(`${directory}/a/tls/${file}`, `${directory}/${name}/tls/${file}`);
-      nodes.push(await serve(name, ...options));
+      const node = await serve(name, ...options.split(" "));
+      nodes.push({ ...node, url: `https://${(await node.printed(/"public":"(.*?)"/))[1]}` });
     }
+    const origins = nodes.map(({ url }) => url);
+    provider = await startProvider(origins);
     Object.assign(env, {
       STATEHOUSE_CA: `${directory}/a/tls/ca.pem`,
       STATEHOUSE_PASSWORD: "correct horse",
       ISSUER_URL: provider.url,
+      NODE_EXTRA_CA_CERTS: `${directory}/cert.pem`,
       PAYMENTS_URL: ports[5174].url,
-      PAYMENTS_SECRET: `whsec_${btoa(crypto.randomUUID())}`,
+      PAYMENTS_AUTHORIZATION: `Bearer sk_${crypto.randomUUID()}`,
+      PAYMENTS_HOOK_SECRET: `whsec_${crypto.randomUUID()}`,
+      PUBLIC_URLS: origins.join(),
       VITE_ISSUER_URL: provider.url,
-      VITE_NODES: "THE_NODES",
+      VITE_NODES: origins.join(),
     });
     await cli("auth", "enable");
     env.STATEHOUSE_TOKEN = await cli("login", "root");
-    await cli("deploy", app);
+    fs.rmSync(`${app}/web/client`, { recursive: true });
     await run("npm", ["run", "build"], app);
-    payments = start("node", ["payments.js"], app);
-    nodes = await leaderFirst("auction", nodes);
+    await cli("deploy", app);
+    await leaderFirst("auction", nodes);
     bob = await signIn(await visit(origins[0]), "Bob");
     ann = await signIn(await visit(origins[1]), "Ann");
     cleo = await visit(origins[2]);
@@ -290,6 +312,7 @@ describe("three nodes with TLS and a provider", () => {
     assert.match(frames.join(), /"leader":"Bob"/);
     assert.doesNotMatch(frames.join(), /maximum|id-Bob/);
     assert.equal((await call(cleo, address(2), "-/query", { results: {} })).status, 403);
+    assert.equal((await call(cleo, address(2), "payment-event", { body: "{}" })).status, 403);
   });
 
   it("twenty plain streams and a call share HTTP/2", async () => {
@@ -314,8 +337,24 @@ describe("three nodes with TLS and a provider", () => {
     assert.deepEqual([status, [...new Set(protocols)]], [200, ["h2"]]);
   });
 
+  it("the schedule makes a payment that the service has refused for a while", async () => {
+    const wrong = start("env", ["PAYMENTS_AUTHORIZATION=other", "node", "payments.js"], app);
+    await sellQuickly(address(0), ann, cleo, "Grand piano", 20_000);
+    await see(part(cleo, "Your bids"), "Won, payment due");
+    await waitFor(async () => !(await cli("outbox", "list", "auction")).includes("request"));
+    wrong.kill();
+    await once(wrong.child, "close");
+    payments = start("node", ["payments.js"], app);
+    edit(`${app}/statehouse.toml`, (text) => text.replace("0 */6 * * *", "*/3 * * * * *"));
+    await cli("deploy", app);
+    await see(part(cleo, "Your bids"), "Won, payment declined");
+    // From here on, only the hook can report a success.
+    await cli("application", "unbind", "schedule", "reconcile");
+  });
+
   it("bids, lists, the timer and the payment survive the leader's death", async () => {
-    const [leader] = await leaderFirst("auction", nodes);
+    const [leader] = nodes;
+    await cli("member", "transfer-leader", "--machine", "auction", "--to", leader.name);
     const lot = await sellQuickly(address(0), ann, bob, "Stoneware teapot", 35);
     await Promise.all([bid(cleo, LAMP, 120), offer(bob, "Walnut chess set", 60, 45), leader.kill()]);
     await allSee([ann, bob, cleo], LAMP, "€121 Bob leads");
@@ -325,7 +364,7 @@ describe("three nodes with TLS and a provider", () => {
     await allSee([ann, bob, cleo], "Results", "to Bob for €35");
     await see(part(bob, "Your bids"), "Won and paid");
     const charges = await payments.printed(/charged .*/g);
-    assert.deepEqual([...charges], [`charged {"lot":${lot},"user":"login:id-Bob","euros":35}`]);
+    assert.deepEqual([...charges], [`charged login:id-Bob 3500 cents for lot ${lot}`]);
     assert.equal(await cleo.locator("article").count(), 2);
   });
 

@@ -6,15 +6,20 @@ import * as fs from "node:fs";
 import { after, afterEach, before, it } from "node:test";
 
 import { cli, directory, env, killAll, run, serve, waitFor } from "../typed/typescript/nodes.js";
-import { browser, faults, host, see, visit } from "./browser.js";
+import { browser, faults, see, visit } from "./browser.js";
 import { startLink } from "./link.js";
 
 const { PACKAGES } = process.env;
 const [source, project, web] = [`${import.meta.dirname}/desk`, `${directory}/desk`, `${directory}/web`];
-const COMPONENT = `${project}/desk.component.wasm`;
 /** Nothing contacts it: the node has the key. */
 const ISSUER = "https://login.invalid";
 const keys = generateKeyPairSync("ed25519");
+const FILE = `
+machines.desk.path = "desk"
+roles.agent.grants = { right = "call", machine = "desk", functions = "*" }
+issuers.login = { url = "${ISSUER}", audience = "desk", roles = "agent", claims = "org_id", keys.file = "keys.json" }
+site = { path = "web/dist", immutable = "assets" }
+`;
 let url, node, DeskClient;
 
 function tokenOf(org, sub = "ann") {
@@ -30,7 +35,7 @@ const rowsOf = async (org) => (await colleague(org).list({ cursor: "", limit: 10
 /** Opens the page of an organization that has these tickets. */
 async function open(org, ranks = [1]) {
   await colleague(org).add({ ranks, title: org });
-  const link = await startLink(Number(node.http.split(":").at(-1)));
+  const link = await startLink(Number(url.split(":").at(-1)));
   const page = await visit(`${url}/#${link.url}`);
   await page.fill("input", tokenOf(org));
   await see(page, `top: ${org};`);
@@ -38,28 +43,26 @@ async function open(org, ranks = [1]) {
 }
 
 before(async () => {
-  url = await host(`${web}/dist`);
-  node = await serve("a", "--http-origins", url);
+  // The page calls the node through a link, which is another origin.
+  node = await serve("a", "--public=127.0.0.1:0", "--http-origins=*");
+  url = `http://${(await node.printed(/"public":"(.*?)"/))[1]}`;
   await cli("module", "new", "desk", "--lang", "js", "--typed");
   fs.cpSync(`${source}/machine.js`, `${project}/machine.js`);
   await cli("module", "build", project);
-  await cli("machine", "create", "desk", "--module", COMPONENT);
   env.STATEHOUSE_PASSWORD = "correct horse";
   await cli("auth", "enable");
   env.STATEHOUSE_TOKEN = await cli("login", "root");
   const key = { ...keys.publicKey.export({ format: "jwk" }), kid: "1" };
   fs.writeFileSync(`${directory}/keys.json`, JSON.stringify({ keys: [key] }));
   fs.cpSync(`${PACKAGES}/create-vite/template-react-ts`, web, { recursive: true });
-  for (const line of [
-    "role add agent",
-    "role grant agent call --machine desk --function *",
-    `issuer add login ${ISSUER} --audience desk --role agent --claim org_id --keys keys.json`,
-    "client generate desk --lang ts --out web/src/client",
-  ])
-    await cli(...line.split(" "));
+  await cli(
+    ..."client generate desk --lang ts --interface desk/desk.component.wasm --out web/src/client".split(" "),
+  );
   fs.symlinkSync(PACKAGES, `${web}/node_modules`);
   fs.cpSync(`${source}/App.tsx`, `${web}/src/App.tsx`);
   await run("env", ["NODE_ENV=development", "npm", "run", "build"], web);
+  fs.writeFileSync(`${directory}/statehouse.toml`, FILE);
+  await cli("deploy");
   ({ DeskClient } = await import(`${web}/src/client/desk.mjs`));
 });
 afterEach(async () => {
@@ -161,12 +164,12 @@ it("one edited row of 1,000 takes under 1 kB, and the others stay the same objec
   assert.equal(await page.evaluate(() => rendered.size), 1);
 });
 
-it("a list scrolls through 1,000 changing rows and an upgrade, and equals the table", async () => {
+it("a list scrolls through 1,000 changing rows and a deployment, and equals the table", async () => {
   fs.writeFileSync(
     `${project}/machine.js`,
     fs.readFileSync(`${source}/machine.js`, "utf8").replace("first release", "second"),
   );
-  await cli("module", "build", project);
+  fs.appendFileSync(`${web}/dist/index.html`, "<!-- second -->");
   const { page } = await open(
     "initech",
     Array.from({ length: 1000 }, (_, rank) => rank),
@@ -199,12 +202,12 @@ it("a list scrolls through 1,000 changing rows and an upgrade, and equals the ta
     await bob.add({ ranks: Array(count).fill(1050 - random(Math.min(20 * round, 1000))), title: "new" });
     await bob.move({ ids: some() });
     await bob.move({ ids: some(), rank: random(1100) });
-    if (round === 5)
-      upgrade = cli("machine", "upgrade", "desk", "--module", COMPONENT).finally(() => (isUpgraded = true));
+    if (round === 5) upgrade = cli("deploy", "--accept-differences").finally(() => (isUpgraded = true));
     if (isUpgraded || round < 20) await page.locator("footer").evaluate((end) => end.scrollIntoView());
     return isUpgraded && (await page.textContent("footer")) !== "more";
   });
   await upgrade;
+  assert.match(await (await fetch(url)).text(), /<!-- second -->/);
   assert.equal(await bob.release(), "second");
   assert.match(await page.textContent("footer"), /^(more|the end)$/);
   await page.waitForFunction((table) => {

@@ -14,7 +14,7 @@ export default function App() {
   const bid = useCommand(auction, "bid");
   const raise = async () => {
     await bid.run({ id: 1, maximum: 500 });
-    setSeen(auction.live.myBids().state.value?.at(-1)?.bid.maximum);
+    setSeen(auction.live.myBids().state.value?.at(-1)?.maximum);
   };
   return (
     <>
@@ -33,7 +33,7 @@ export default function App() {
 function Maximum() {
   const { value, error, isLoading } = useLive(auction.live.myBids());
   if (isLoading) return "loading";
-  return error ? error.reason : (value.at(-1)?.bid.maximum ?? "none");
+  return error ? error.reason : (value.at(-1)?.maximum ?? "none");
 }
 
 export function useMistakes() {

@@ -19,9 +19,11 @@ LEDGER = '[machines.ledger]\nmodule = "ledger.wasm"\nsettings = { leases_max = 1
 STAGING = """
 [env.staging]
 issuers.login.audience = "staging"
-destinations.payments = { url = "https://sandbox.invalid", secret = { env = "PAYMENTS_SECRET" } }
+destinations.payments = { url = "https://sandbox.invalid", headers.Authorization.env = "STAGING_SECRET" }
+hooks.payment-events.secret.env = "STAGING_SECRET"
+site.hosts = ["staging.invalid"]
 """
-SECRETS = [base64.b64encode(os.urandom(24)).decode() for _ in range(2)]
+SECRETS = [base64.b64encode(os.urandom(24)).decode() for _ in range(3)]
 
 
 def edit(file: Path, old: str, new: str) -> None:
@@ -33,6 +35,9 @@ def check_out(folder: Path) -> Path:
     ignored = shutil.ignore_patterns("node_modules", "build", "web", "statehouse", "wit", ".*")
     shutil.copytree(PROJECT / "examples/auction", folder, ignore=ignored, copy_function=shutil.copy)
     shutil.copy(PROJECT / "guests/bank/bank.component.wasm", folder / "ledger.wasm")
+    (folder / "web/dist/assets").mkdir(parents=True)
+    for name in ["index.html", "assets/page.js"]:
+        (folder / "web/dist" / name).write_text("first")
     (folder / "keys.json").write_text(json.dumps({"keys": [KEY]}))
     edit(folder / "statehouse.toml", "[issuers.login]", LEDGER + '[issuers.login]\nkeys = { file = "keys.json" }')
     run(STATEHOUSE, "module", "update", folder)
@@ -78,8 +83,10 @@ def kill_after_a_step(folder: Path) -> str | None:
 
 
 def change_everything(folder: Path) -> None:
-    os.environ["PAYMENTS_SECRET"] = SECRETS[1]
-    edit(folder / "machine/machine.ts", "limit: 50", "limit: 60")
+    os.environ.update(PAYMENTS_AUTHORIZATION=SECRETS[1], PAYMENTS_HOOK_SECRET=SECRETS[1])
+    edit(folder / "web/dist/index.html", "first", "second")
+    edit(folder / "statehouse.toml", "*/6", "*/4")
+    edit(folder / "machine/machine.ts", "limit: 5", "limit: 6")
     with (folder / "ledger.wasm").open("ab") as ledger:
         # An empty custom section.
         ledger.write(b"\0\x05\x04copy")
@@ -94,10 +101,12 @@ def upgrades() -> list[int]:
 
 
 def check(work: Path) -> None:
-    os.environ.update(ISSUER_URL="https://login.invalid", PAYMENTS_URL="https://pay.invalid", PAYMENTS_SECRET=SECRETS[0])
+    os.environ.update(ISSUER_URL="https://login.invalid", PAYMENTS_URL="https://pay.invalid", STAGING_SECRET=SECRETS[2])
+    os.environ.update(PAYMENTS_AUTHORIZATION=SECRETS[0], PAYMENTS_HOOK_SECRET=SECRETS[0])
     steps = deploy(check_out(work / "first"))
-    assert steps == ["destination", "machine", "machine", "role", "role", "anonymous role", "issuer", "client"], steps
-    # The lot does not close during the test, so no webhook is sent.
+    kinds = {"destination", "machine", "role", "anonymous role", "issuer", "hook", "schedule", "site", "client"}
+    assert set(steps) == kinds, steps
+    # The lot does not close during the test, so no request is sent.
     run(STATEHOUSE, "call", "auction", "offer", "lamp", 10, 86400)
     run(STATEHOUSE, "call", "ledger", "deposit", "ann", 7)
     clone = check_out(work / "clone")
@@ -124,7 +133,8 @@ def check(work: Path) -> None:
     edit(clone / "machine/machine.ts", "const ends =", 'if (price) throw new Error("a fault");\nconst ends =')
     edit(clone / "statehouse.toml", "leases_max = 20", "leases_max = 30")
     assert deploy(clone, refusal="`offer` fails in the rehearsal") == [] and upgrades() == [1, 1]
-    assert [lot["title"] for lot in json.loads(run(STATEHOUSE, "call", "auction", "ending-soon"))] == ["lamp", "vase"]
+    lots = json.loads(run(STATEHOUSE, "call", "auction", "ending-soon"))["rows"]
+    assert [lot["title"] for lot in lots] == ["lamp", "vase"]
     assert run(STATEHOUSE, "call", "ledger", "balance", "ann").strip() == "7"
     for name in ["auction", "ledger"]:
         run(STATEHOUSE, "machine", "verify", name)

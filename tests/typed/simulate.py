@@ -10,6 +10,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -28,7 +29,8 @@ PROJECT = HERE.parents[1]
 FOUND_MIN, SCRIPT_LINES_MAX = 16, 15
 # Their scripts need no movement of the clock, so a real node can play them.
 ON_A_NODE = ["checkout.sold-out", "checkout.unknown-as-unpaid", "checkout.cancels-paid"]
-SOURCES = {"auction": "machine.ts", "checkout": "src/lib.rs"}
+# The files of the project in which a fault may be planted. Its text occurs once in one of them.
+SOURCES = {"auction": ["machine.ts", "payments.ts", "tables.ts"], "checkout": ["src/lib.rs"]}
 
 
 def replaced(text: str, old: str, new: str) -> str:
@@ -54,36 +56,32 @@ class Application:
     """A copy of the auction or the checkout, with the project `machine` and its component."""
 
     def __init__(self, work: Path, name: str) -> None:
-        self.folder = work / name
-        self.folder.mkdir()
-        self.component, self.source = (
-            self.folder / f"{name}.component.wasm",
-            self.folder / "machine" / SOURCES[name],
-        )
-        run(
-            STATEHOUSE,
-            "module",
-            "new",
-            "machine",
-            "--typed",
-            "--lang",
-            "ts" if name == "auction" else "rust",
-            cwd=self.folder,
-        )
+        self.folder, self.component = work / name, work / name / f"{name}.component.wasm"
+        self.project, file = self.folder / "machine", self.folder / "statehouse.toml"
         if name == "auction":
-            self.correct = (PROJECT / "examples/auction/machine/machine.ts").read_text()
-            text = (PROJECT / "examples/auction/statehouse.toml").read_text()
-            text = replaced(text, 'path = "machine"', f'module = "{self.component}"')
+            ignored = shutil.ignore_patterns("node_modules", "build", "web", "statehouse", "wit", ".*")
+            shutil.copytree(PROJECT / "examples/auction", self.folder, ignore=ignored)
+            run(STATEHOUSE, "module", "update", self.folder)
+            run(STATEHOUSE, "module", "build", "stand-in", "--out", "stand-in.wasm", cwd=self.folder)
+            text = replaced(file.read_text(), 'path = "machine"', f'module = "{self.component}"')
+            file.write_text(replaced(text, 'path = "stand-in"', 'module = "stand-in.wasm"'))
         else:
-            self.correct = (PROJECT / "guests/checkout/src/lib.rs").read_text()
-            text = replaced(
-                (PROJECT / "guests/checkout/statehouse.toml").read_text(), "../", f"{PROJECT}/guests/"
-            )
-        (self.folder / "statehouse.toml").write_text(text)
+            self.folder.mkdir()
+            run(STATEHOUSE, "module", "new", "machine", "--typed", "--lang", "rust", cwd=self.folder)
+            shutil.copy(PROJECT / "guests/checkout/src/lib.rs", self.project / "src")
+            text = (PROJECT / "guests/checkout/statehouse.toml").read_text()
+            file.write_text(replaced(text, "../", f"{PROJECT}/guests/"))
+        self.correct = {path: (self.project / path).read_text() for path in SOURCES[name]}
 
-    def build(self, source: str) -> None:
-        self.source.write_text(source)
-        run(STATEHOUSE, "module", "build", self.folder / "machine", "--out", self.component)
+    def build(self, fault: dict[str, str] | None = None) -> None:
+        sources = dict(self.correct)
+        if fault:
+            paths = [path for path, text in sources.items() if fault["find"] in text]
+            assert len(paths) == 1, f"{len(paths)} files have this: {fault['find']}"
+            sources[paths[0]] = replaced(sources[paths[0]], fault["find"], fault["replace"])
+        for path, text in sources.items():
+            (self.project / path).write_text(text)
+        run(STATEHOUSE, "module", "build", self.project, "--out", self.component)
 
 
 def check_faults(work: Path, *prefixes: str) -> None:
@@ -94,7 +92,7 @@ def check_faults(work: Path, *prefixes: str) -> None:
         }
         application, scripts = Application(work, name), []
         for title, fault in faults.items():
-            application.build(replaced(application.correct, fault["find"], fault["replace"]))
+            application.build(fault)
             if not (finding := finding_of(application.folder)):
                 print(f"missed {title}: {fault['story']}", flush=True)
                 continue
@@ -110,7 +108,7 @@ def check_faults(work: Path, *prefixes: str) -> None:
                 print("    a real node has the same violations", flush=True)
             scripts.append(finding["file"])
         if scripts:
-            application.build(application.correct)
+            application.build()
             run(STATEHOUSE, "simulate", application.folder, "--replay", *scripts)
         found += len(scripts)
     print(f"{found} faults found; their scripts pass with the correct code")
@@ -155,7 +153,7 @@ def play_on_a_node(folder: Path, application: Path, script: list[str]) -> Any:
 
 def correct_auction(work: Path) -> Path:
     auction = Application(work, "auction")
-    auction.build(auction.correct)
+    auction.build()
     return auction.folder
 
 
@@ -216,6 +214,8 @@ def check_kinds(work: Path) -> None:
 
     def expect(used: str, rest: str, lines: int, *parts: str, upgrades: bool = False) -> None:
         excluded = [f"m {name}" for name in functions if name not in used.split()]
+        if "stand_ins" in rest:
+            excluded += [f"shop {name}" for name in functions if f"shop:{name}" not in used.split()]
         machine = f'[machines.m]\nmodule = "{"new" if upgrades else "old"}.wasm"\ninvariants = ["audit"]\n'
         (work / "statehouse.toml").write_text(f"{machine}[simulate]\nexclude = {excluded}\n{rest}")
         options = ["--from", work / "old.wasm"] if upgrades else []
@@ -236,7 +236,12 @@ def check_kinds(work: Path) -> None:
     events = 'examples = ["m report sent", "m report returned"]\n'
     expect("report", events + hook, 2, '1 call m report body="returned"', 'body="sent" as hook:bank')
     expect("sweep", '[schedules.daily]\ncommand = "sweep"\ncron = "0 3 * * *"', 2, "2 schedule daily")
-    expect("spin", "", 1, "runs out of fuel")
+    expect("fetch", "", 2, "from 1 cut", "SyntaxError")
+    shop = 'stand_ins.shop.module = "old.wasm"\n'
+    expect("order", shop, 4, "2 deliver m to shop", "3 deliver m to shop", "POST /orders: 404")
+    expect("shop:ship", shop + hook, 3, "2 deliver shop to bank from 1.2", "`m report` crashes")
+    spin_line = source[: source.index("const spin")].count("\n") + 1
+    expect("spin", "", 1, "runs out of fuel", f"machine.js:{spin_line}")
     expect("start", "", 3, "`m marks` has rows that cannot be converted", upgrades=True)
 
 

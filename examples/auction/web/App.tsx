@@ -2,9 +2,9 @@ import { useEffect, useState } from "react";
 import { useAuth } from "react-oidc-context";
 
 import { AuctionClient, Failure, type Listing, type MyBid } from "./client/auction.mjs";
-import { useCommand, useLive, useToken } from "./client/statehouse/react.js";
+import { useCommand, useLive, usePages, useToken } from "./client/statehouse/react.js";
 
-const auction = new AuctionClient({ addresses: import.meta.env.VITE_NODES });
+const auction = new AuctionClient({ addresses: import.meta.env.VITE_NODES ?? location.origin });
 const euros = new Intl.NumberFormat("en", { style: "currency", currency: "EUR", maximumFractionDigits: 0 });
 
 export function App() {
@@ -14,7 +14,7 @@ export function App() {
     async ({ refresh }) => (refresh ? await signinSilent() : user)?.id_token,
     user?.profile.sub,
   );
-  const lots = useLive(auction.live.endingSoon());
+  const lots = usePages((cursor) => auction.live.endingSoon({ cursor }));
   const results = useLive(auction.live.results());
   const mine = useLive(user && auction.live.myBids());
   return (
@@ -30,10 +30,17 @@ export function App() {
       <main>
         <h2>Ending soon</h2>
         <Problem error={error ?? lots.error ?? results.error ?? mine.error} />
-        {lots.value?.length === 0 && <p>Nothing is on offer. Be the first to sell something.</p>}
-        {lots.value?.map((lot) => (
+        {!lots.isLoading && !lots.error && lots.rows.length === 0 && (
+          <p>Nothing is on offer. Be the first to sell something.</p>
+        )}
+        {lots.rows.map((lot) => (
           <Lot key={lot.id} lot={lot} mayBid={Boolean(user)} />
         ))}
+        {lots.hasMore && (
+          <button type="button" onClick={lots.loadMore}>
+            More lots
+          </button>
+        )}
       </main>
       <aside>
         {user && <Offer />}
@@ -115,14 +122,14 @@ function Offer() {
   );
 }
 
-function Standing({ lot, bid, isLeading }: MyBid) {
-  const won = bid.payment === "paid" ? "Won and paid" : `Won, payment ${bid.payment}`;
+function Standing({ lot, maximum, isLeading, payment }: MyBid) {
+  const won = payment === "paid" ? "Won and paid" : `Won, payment ${payment}`;
   return (
     <p>
       <mark className={isLeading ? "good" : "bad"}>
         {!isLeading ? "Outbid" : lot.isOpen ? "Leading" : won}
       </mark>
-      {lot.title} <small>up to {euros.format(bid.maximum)}</small>
+      {lot.title} <small>up to {euros.format(maximum)}</small>
     </p>
   );
 }
