@@ -91,7 +91,9 @@ fn query_parameter(field: &Field, schemas: &mut Schemas) -> Value {
         _ => true,
     };
     let mut parameter = json!({ "name": field.name, "in": "query", "required": is_required });
-    let schema = schemas.of(ty, Direction::Input);
+    // Both forms of a large integer are the same word, and generators cannot write a choice into a URL.
+    let direction = if matches!(ty, Type::U64 | Type::S64) { Direction::Output } else { Direction::Input };
+    let schema = schemas.of(ty, direction);
     if is_word {
         parameter["schema"] = schema;
     } else {
@@ -123,7 +125,7 @@ fn query_parameters() -> Vec<Value> {
 }
 
 fn number() -> Value {
-    json!({ "type": "integer", "minimum": 0, "maximum": u64::MAX })
+    json!({ "type": "integer", "format": "int64", "minimum": 0, "maximum": u64::MAX })
 }
 
 /// The responses of an operation. One with a `refusal` calls the machine.

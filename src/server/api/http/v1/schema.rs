@@ -104,7 +104,7 @@ impl Schemas {
 
     fn define(&mut self, definition: &Definition, direction: Direction) -> Value {
         let mut docs = definition.docs.clone();
-        let mut names = |cases: &[Case]| {
+        let mut names = |cases: Vec<&Case>| {
             // The values of `enum` have no descriptions of their own.
             for case in cases.iter().filter(|case| !case.docs.is_empty()) {
                 docs += &format!("\n\n{}: {}", case.name, case.docs);
@@ -113,19 +113,22 @@ impl Schemas {
         };
         let schema = match &definition.kind {
             DefinitionKind::Record(fields) => self.object(fields, direction),
-            DefinitionKind::Enum(cases) => names(cases),
+            DefinitionKind::Enum(cases) => names(cases.iter().collect()),
             DefinitionKind::Flags(flags) => {
-                json!({ "type": "array", "items": names(flags), "uniqueItems": true })
+                // With a set of an unnamed enum, OpenAPI Generator writes Java that does not compile.
+                let flag = names(flags.iter().collect());
+                let flag = self.named(format!("{}.flag", definition.name), |_| flag);
+                json!({ "type": "array", "items": flag, "uniqueItems": true })
             }
             DefinitionKind::Variant(cases) => {
-                let schema = |case: &Case| {
-                    let schema = match &case.ty {
-                        Some(ty) => tagged(&case.name, &self.of(ty, direction)),
-                        None => json!({ "type": "string", "const": case.name }),
-                    };
-                    described(schema, &case.docs)
-                };
-                json!({ "oneOf": cases.iter().map(schema).collect::<Vec<_>>() })
+                // Generated clients cannot tell several choices of the type string apart.
+                let bare = Vec::from_iter(cases.iter().filter(|case| case.ty.is_none()));
+                let mut choices = Vec::from_iter((!bare.is_empty()).then(|| names(bare)));
+                for case in cases {
+                    let Some(ty) = &case.ty else { continue };
+                    choices.push(described(tagged(&case.name, &self.of(ty, direction)), &case.docs));
+                }
+                json!({ "oneOf": choices })
             }
         };
         described(schema, docs.trim_start())
@@ -144,7 +147,13 @@ fn magnitudes(ty: &Type) -> (u64, u64) {
 
 fn integer(ty: &Type) -> Value {
     let (below, above) = magnitudes(ty);
-    json!({ "type": "integer", "minimum": 0_i64.wrapping_sub_unsigned(below), "maximum": above })
+    let mut schema =
+        json!({ "type": "integer", "minimum": 0_i64.wrapping_sub_unsigned(below), "maximum": above });
+    // Without a format, generators choose a type of 32 bits.
+    if above > i32::MAX as u64 {
+        schema["format"] = "int64".into();
+    }
+    schema
 }
 
 /// The schema of an integer in a string.
@@ -214,9 +223,12 @@ mod tests {
         assert_eq!(pattern_up_to(107), "[1-9][0-9]{0,1}|10[0-6][0-9]{0}|107");
         assert_eq!(
             integer(&Type::S64),
-            json!({ "type": "integer", "minimum": i64::MIN, "maximum": i64::MAX })
+            json!({ "type": "integer", "format": "int64", "minimum": i64::MIN, "maximum": i64::MAX })
         );
-        assert_eq!(integer(&Type::U64), json!({ "type": "integer", "minimum": 0, "maximum": u64::MAX }));
+        assert_eq!(
+            integer(&Type::U64),
+            json!({ "type": "integer", "format": "int64", "minimum": 0, "maximum": u64::MAX })
+        );
     }
 
     #[test]
