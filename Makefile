@@ -64,7 +64,7 @@ build-tests: prepare
 PROJECT_SUITES := $(addprefix test-projects-,rust go python js ts c zig)
 SUITES := check-libraries lint doc check-macos test $(PROJECT_SUITES) $(RELEASES:%=test-upgrade-%) $(addprefix test-,auction \
 	system typed sqlite rust go python javascript other-guests s3 disks console deploy libraries bindings peers \
-	applications public web simulation clients kubernetes races interpreter crate install package)
+	applications java public web simulation clients kubernetes races interpreter crate install package)
 
 .PHONY: test-all
 test-all: ## run every check and suite, and list their results (as root; hours; SUITES='test-s3 test-go' selects)
@@ -216,6 +216,11 @@ test-disks: prepare ## fill small and large disks, and free them by deleting (as
 test-console: prepare ## drive the console in headless Chromium
 	$(TESTED_BUILD)
 	$(WITH_TESTED) tests/console/run $(TESTED)
+
+.PHONY: test-java
+test-java: prepare ## run a Java machine through TeaVM, and a Java client generated from OpenAPI
+	$(TESTED_BUILD)
+	$(WITH_TESTED) tests/java/run $(TESTED)
 
 .PHONY: test-public
 test-public: prepare ## drive the public port with Chromium, through nginx, and with webhook providers' libraries
