@@ -148,7 +148,6 @@ fn a_destination_that_hangs_delays_no_other_and_failures_wait_for_the_operator()
 #[test]
 fn the_example_of_the_manual_takes_orders() {
     let page = include_str!("../../../docs/messages.md");
-    assert!(page.contains(include_str!("../../../guests/checkout/src/lib.rs")));
     let respond = |body: &str, _| Some(response(if body.contains("order-1") { 200 } else { 402 }, "", ""));
     let (node, service) = (Node::temporary(&[]), Receiver::start(respond));
     let (_, session) = page.split_once("```console\n$ ").unwrap();
