@@ -1,12 +1,12 @@
 """The values of HTTP requests. The node checks their paths and headers."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
 from .codec import STRING
 
-Pairs: TypeAlias = Mapping[str, str | int | None] | Iterable[tuple[str, str | int | None]]
+Pairs: TypeAlias = Mapping[str, str | int | None] | Sequence[tuple[str, str | int | None]]
 """Names with their values. A name whose value is `None` is left out."""
 
 FORM_TYPE = "application/x-www-form-urlencoded"
