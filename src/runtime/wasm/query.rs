@@ -257,6 +257,11 @@ impl QueryPool {
         }
         if warm.memory.is_some() && warm.live.is_alive() && warm.uses < USES_MAX && warm.place.is_some() {
             let mut idle = self.idle.lock();
+            // Many users would replace each other's instances before any is used again. If this instance
+            // goes instead, the next one gets its memory, which is still in the processor's cache.
+            if idle.len() == IDLE_MAX && warm.user.is_some() && warm.uses == 1 {
+                return;
+            }
             let least_recent = (idle.len() == IDLE_MAX).then(|| idle.remove(0));
             idle.push(warm);
             drop((idle, least_recent));
