@@ -28,7 +28,11 @@ HERE = Path(__file__).resolve().parent
 PROJECT = HERE.parents[1]
 FOUND_MIN, SCRIPT_LINES_MAX = 16, 15
 # Their scripts need no movement of the clock, so a real node can play them.
-ON_A_NODE = ["checkout.sold-out", "checkout.unknown-as-unpaid", "checkout.cancels-paid"]
+ON_A_NODE = [
+    "checkout.finished-order-reopens",
+    "checkout.unknown-not-refunded",
+    "checkout.release-outside-guard",
+]
 # The files of the project in which a fault may be planted. Its text occurs once in one of them.
 SOURCES = {"auction": ["machine.ts", "payments.ts", "tables.ts"], "checkout": ["src/lib.rs"]}
 
@@ -139,13 +143,14 @@ def play_on_a_node(folder: Path, application: Path, script: list[str]) -> Any:
             "checkout",
         )
         node.run("outbox", "pause", "checkout")
+        sent = {"message", "webhook", "reply"}
         for verb, *words in steps:
             assert verb in ("call", "deliver", "settle"), f"a node cannot play {verb}"
-            node.run(*(["call", *words[:-2]] if verb == "call" else ["outbox", "resume", "checkout"]))
-        sent = {"message", "webhook", "reply"}
-        wait_for(
-            "the outbox is idle", lambda: sent.isdisjoint(node.run("outbox", "list", "checkout").split())
-        )
+            if verb == "call":
+                node.run("call", *words[:-2])
+                continue
+            node.run("outbox", "resume", "checkout")
+            wait_for("an idle outbox", lambda: sent.isdisjoint(node.run("outbox", "list", "checkout").split()))
         service.shutdown()
         reservations = node.run("call", "stock", "reservations")
         return json.loads(node.run("call", "checkout", "audit", json.dumps(payments), reservations))
