@@ -36,6 +36,8 @@ pub mod chores {
 
     #[query]
     fn search(view: &View, label: &str, steps: u32) -> u32 {
+        // Otherwise a node would reuse the answer, and repeated calls would cause no load.
+        black_box(view.index());
         let found = (0..steps).fold(1, |hash: u32, step| black_box(hash.wrapping_mul(31) ^ step));
         mark(view, label);
         found
