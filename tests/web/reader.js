@@ -16,12 +16,15 @@ export function openShell(folder) {
   child.stdout.setEncoding("utf8").on("data", (text) => (output += text));
   // As in a terminal, Ctrl-C ends the command and not the shell.
   child.stdin.write("exec 2>&1; trap : INT\n");
+  const takeOutput = (length = output.length) => {
+    const text = output.slice(0, length);
+    output = output.slice(length);
+    return text;
+  };
   /** Waits for a pattern in the unread output, and returns the output up to its end. */
   const read = async (pattern, failure = /^exit code|failed: |FAILED/m) => {
     const found = await waitFor(() => output.match(pattern) ?? (failure.test(output) && assert.fail(output)));
-    const text = output.slice(0, found.index + found[0].length);
-    output = output.slice(text.length);
-    return text;
+    return takeOutput(found.index + found[0].length);
   };
   const type = (command) => child.stdin.write(`{ ${command}\n} </dev/null; echo "exit code $?"\n`);
   const ended = () => read(/exit code \d+\n/, /(?!)/);
@@ -31,7 +34,7 @@ export function openShell(folder) {
     assert.ok(text.endsWith(`exit code ${code}\n`), `${command} printed:\n${text}`);
     return text;
   };
-  return { type, read, run, ended, skip: () => (output = ""), interrupt: () => kill("SIGINT") };
+  return { type, read, run, ended, takeOutput, interrupt: () => kill("SIGINT") };
 }
 
 /** Replaces the one occurrence of a text. */

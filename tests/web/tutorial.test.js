@@ -34,10 +34,18 @@ after(async () => {
 
 /** A test that needs all earlier ones. */
 function step(name, body) {
-  test(name, async () => {
-    assert.ok(!hasFailed, "an earlier step has failed");
+  test(name, async (context) => {
+    if (hasFailed) return context.skip("an earlier step has failed");
     hasFailed = true;
-    await body();
+    await body().catch(async (error) => {
+      const tabs = browser.contexts().flatMap((each) => each.pages());
+      console.error(
+        first.takeOutput(),
+        faults,
+        await Promise.all(tabs.map((tab) => tab.textContent("body"))),
+      );
+      throw error;
+    });
     assert.deepEqual(faults, []);
     hasFailed = false;
   });
@@ -116,7 +124,7 @@ step("the deployed page is live", async () => {
 step("a type error is shown beside the upgrade, and is not deployed", async () => {
   const limit = `${app}/machine/limit.ts`;
   const error = /machine\.ts\(\d+,\d+\): error TS2365/;
-  first.skip();
+  first.takeOutput();
   fs.writeFileSync(limit, "export const LIMIT = 100;\n");
   edit(machine, (text) => `import { LIMIT } from "./limit.js";\n${replaced(text, "> 280", "> LIMIT")}`);
   await first.read(/upgraded.*the type check passed/s);
