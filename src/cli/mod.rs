@@ -418,7 +418,7 @@ impl Global {
 
     /// Creates a client that does not say who it is.
     fn anonymous(&self) -> anyhow::Result<Client> {
-        let client = Client::secure(&self.endpoints, self.tls())?.with_timeout(self.timeout);
+        let client = Client::secure(&self.endpoints, self.tls())?.with_timeout(self.timeout).with_probe();
         if !self.trace {
             return Ok(client);
         }

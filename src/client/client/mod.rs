@@ -19,6 +19,7 @@ mod live;
 mod members;
 mod outboxes;
 mod peer;
+mod probe;
 mod progress;
 mod rehearsals;
 mod replays;
@@ -120,6 +121,8 @@ struct Nodes {
     current: AtomicUsize,
     /// Whether the cluster is known to support idempotency keys.
     supports_keys: AtomicBool,
+    /// Whether the next request is the first of a client that looks for a node that answers.
+    wants_probe: AtomicBool,
 }
 
 /// Whether a request that may have been carried out may be sent again.
@@ -620,6 +623,9 @@ impl Client {
     where
         F: Future<Output = Result<A, Error>>,
     {
+        if let Some(probe) = self.probe(again) {
+            probe.await;
+        }
         let mut failures = Failures::default();
         let leader = leader.into_iter().map(|peer| (None, peer));
         let in_turn = self.nodes.in_turn().map(|(number, peer)| (Some(number), peer));

@@ -1,7 +1,7 @@
-//! Connections whose clients stop before their first request.
+//! Connections on which one side stops before the first request.
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use crate::harness::cluster::{ports, serve};
@@ -49,4 +49,13 @@ fn every_port_closes_a_connection_that_stops_early_but_not_one_between_requests(
     used.write_all(b"GET /healthz HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").unwrap();
     let responses = std::io::read_to_string(used).unwrap();
     assert_eq!(responses.matches("200 OK").count(), 2, "{responses}");
+}
+
+#[test]
+fn a_write_of_the_command_line_passes_over_a_frozen_first_endpoint() {
+    // The system accepts connections for it, as for a frozen process.
+    let (frozen, node) = (TcpListener::bind("127.0.0.1:0").unwrap(), Node::temporary(&[]).with_kv());
+    let endpoints = format!("{},{}", frozen.local_addr().unwrap(), node.client);
+    node.run(["kv", "put", "k", "v", "--endpoints", &endpoints]).ok();
+    assert_eq!(node.run(["kv", "get", "k"]).ok(), "v");
 }

@@ -495,7 +495,8 @@ impl Router {
                 Err(Error::NotLeader { leader: None })
             }
             Err(RpcError::Unknown(why)) => Err(Error::Unknown(format!(
-                "the request was forwarded to node {node}, and whether it was done is unknown: {why}"
+                "the request was forwarded to node {}, and whether it was done is unknown: {why}",
+                self.catalog.node_name(node)
             ))),
         }
     }
