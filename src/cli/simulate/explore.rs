@@ -114,7 +114,11 @@ impl<'a> Explorer<'a> {
                 let weight = self.function_weights.entry((position, &function.name)).or_insert_with(|| {
                     let has_callers =
                         !self.world.blueprint.callers(position, kind, &function.name).is_empty();
-                    let factor = if kind == FunctionKind::Command { 8 } else { 1 };
+                    let factor = match kind {
+                        FunctionKind::Command if self.world.blueprint.is_stand_in(position) => 2,
+                        FunctionKind::Command => 8,
+                        FunctionKind::Query => 1,
+                    };
                     usize::from(has_callers) * factor * pick(&mut self.random, &WEIGHTS)
                 });
                 options.push(((position, kind, function), *weight));
