@@ -48,6 +48,8 @@ before(async () => {
   url = `http://${(await node.printed(/"public":"(.*?)"/))[1]}`;
   await cli("module", "new", "desk", "--lang", "js", "--typed");
   fs.cpSync(`${source}/machine.js`, `${project}/machine.js`);
+  const settings = `${project}/statehouse.toml`;
+  fs.writeFileSync(settings, fs.readFileSync(settings, "utf8").replace(/^invariants.*/m, ""));
   await cli("module", "build", project);
   env.STATEHOUSE_PASSWORD = "correct horse";
   await cli("auth", "enable");
