@@ -58,7 +58,7 @@ impl System {
             orders.iter().for_each(|order| expected.add(machine, &order.effect.0, order.effect.1));
         }
         self.drain();
-        self.wait_for_schedules(0);
+        self.wait_for_schedules();
         for machine in MACHINES {
             expected.add(machine, "paid", self.provider.taken_from(machine));
             for sender in MACHINES {
@@ -99,10 +99,9 @@ impl System {
         });
     }
 
-    /// Waits until the schedules have caught up with clocks that are `ahead_s` from the operator's. The guest
-    /// books every occurrence that does not follow the one before.
-    pub fn wait_for_schedules(&mut self, ahead_s: i64) {
-        let now_s = UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs() as i64 + ahead_s;
+    /// Waits until the schedules have caught up. The guest books every gap and repetition.
+    fn wait_for_schedules(&mut self) {
+        let now_s = UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs() as i64;
         for machine in MACHINES {
             WAIT.every_ms(500).until(&format!("the schedule of {machine} catches up"), || {
                 let last = self.operator.run(&format!("call {machine} last-beat"))["ok"].as_i64();

@@ -173,14 +173,19 @@ pub fn step_all_clocks(system: &mut System) {
         assert!(left <= hour && left + granted.elapsed() + Duration::from_secs(5) >= hour, "{shown}");
     };
     call(&trial, &["apply", PULSE, "after 3600000 note overdue"]);
+    // The other schedules run ahead, and may then have no occurrences left for the later steps.
+    let switch_outboxes = |system: &mut System, verb: &str| {
+        for machine in &MACHINES[..2] {
+            system.operator.run(&format!("outbox {verb} {machine}"));
+        }
+    };
+    switch_outboxes(trial.system, "pause");
     step(trial.system, 2 * HOUR_S);
     WAIT.until("the overdue timer fires", || has_fired(&trial, "overdue"));
     let is_of_time =
         |problem: &Value| problem["check"] == "machine_time" && problem.to_string().contains("hours");
     trial.consult("all machines have followed", |problems| !problems.iter().any(is_of_time));
     check_lease(&mut trial);
-    // A schedule that is over an hour ahead begins anew when the clocks return.
-    trial.system.wait_for_schedules(HOUR_S + 600);
 
     step(trial.system, -2 * HOUR_S);
     trial.expect("machine_time", "`statehouse machine rewind --all`");
@@ -193,6 +198,7 @@ pub fn step_all_clocks(system: &mut System) {
     assert!(ahead_s(&trial).abs() < CLOCK_ERROR_S);
     check_lease(&mut trial);
     trial.consult("all machines are back", |problems| !problems.iter().any(is_of_time));
+    switch_outboxes(trial.system, "resume");
     trial.end();
 }
 
