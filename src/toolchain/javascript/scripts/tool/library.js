@@ -46,12 +46,12 @@ export function findLibrary({ sourceMap }) {
 
 /**
  * Whether the pattern occurs in the machine or one of its packages.
- * @param {{code: string, sourceMap: string}} surveyed
+ * @param {string} code
+ * @param {ReturnType<typeof locator>} locate
  * @param {RegExp} pattern
  * @param {string} library
  */
-function uses({ code, sourceMap }, pattern, library) {
-  const locate = locator(sourceMap);
+function uses(code, locate, pattern, library) {
   return code.split("\n").some((text, index) =>
     [...text.matchAll(pattern)].some((use) => {
       const file = locate(index + 1, use.index)?.file ?? "";
@@ -65,10 +65,11 @@ function uses({ code, sourceMap }, pattern, library) {
  * @param {{code: string, sourceMap: string}} surveyed
  * @param {string} library
  */
-export function libraryImports(surveyed, library) {
+export function libraryImports({ code, sourceMap }, library) {
+  const locate = locator(sourceMap);
   // An earlier copy of the library lacks their files.
   const used = Object.entries(OPTIONAL).filter(
-    ([name, pattern]) => fs.existsSync(`${library}${name}.js`) && uses(surveyed, pattern, library),
+    ([name, pattern]) => fs.existsSync(`${library}${name}.js`) && uses(code, locate, pattern, library),
   );
   return [...ALWAYS, ...used.map(([name]) => name)];
 }
