@@ -150,7 +150,9 @@ def play_on_a_node(folder: Path, application: Path, script: list[str]) -> Any:
                 node.run("call", *words[:-2])
                 continue
             node.run("outbox", "resume", "checkout")
-            wait_for("an idle outbox", lambda: sent.isdisjoint(node.run("outbox", "list", "checkout").split()))
+            wait_for(
+                "an idle outbox", lambda: sent.isdisjoint(node.run("outbox", "list", "checkout").split())
+            )
         service.shutdown()
         reservations = node.run("call", "stock", "reservations")
         return json.loads(node.run("call", "checkout", "audit", json.dumps(payments), reservations))

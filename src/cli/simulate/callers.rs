@@ -123,6 +123,8 @@ fn end_users(application: &Application, issuer: &Issuer) -> Result<Vec<(String, 
 /// The standard claims that the login for development also has.
 fn claim(name: &str, person: &str) -> Option<Value> {
     match name {
+        // Names are not unique, so two users share one.
+        "name" if person == PEOPLE[2] => Some(json!(PEOPLE[1])),
         "sub" | "name" | "preferred_username" => Some(json!(person)),
         "email" => Some(json!(format!("{person}@example.com"))),
         "email_verified" => Some(json!(true)),

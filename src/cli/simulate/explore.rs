@@ -21,6 +21,9 @@ const RUN_STEPS: [usize; 6] = [12, 20, 30, 40, 60, 100];
 /// Every so many runs, one is long enough to fill pages and reach limits.
 const LONG_RUN_EVERY: usize = 50;
 const LONG_RUN_STEPS: usize = 400;
+/// Every so many runs, requests arrive but all responses and events are lost until the end. Independent
+/// faults would hardly ever reach an application's third attempt.
+const OUTAGE_EVERY: usize = 4;
 /// A run ends with up to this many steps without calls, in which later timers fire.
 const CLOSING_STEPS_MAX: usize = 10;
 const WAITS_MS: [u64; 8] = [1, 1_000, 1_000, 10_000, 60_000, 3_600_000, 86_400_000, 40 * 86_400_000];
@@ -40,6 +43,7 @@ pub fn run(blueprint: &Blueprint, seed: u64, steps: usize) -> Result<(CallCovera
         let length = length.min(steps - coverage.steps);
         chooser.begin_run();
         let mut explorer = Explorer::new(SimulatedWorld::create(blueprint, &mut coverage)?, random.number());
+        explorer.has_outage = runs.is_multiple_of(OUTAGE_EVERY);
         for position in 0..length + CLOSING_STEPS_MAX {
             let is_closing = position >= length;
             let is_over = is_closing && explorer.world.machines.iter().all(|it| it.waiting.is_empty());
@@ -74,6 +78,7 @@ struct Explorer<'a> {
     clock_weight: usize,
     /// One webhook in this many goes wrong. Messages do so less often.
     fault_one_in: usize,
+    has_outage: bool,
 }
 
 impl<'a> Explorer<'a> {
@@ -90,6 +95,7 @@ impl<'a> Explorer<'a> {
             timer_weight,
             clock_weight,
             fault_one_in,
+            has_outage: false,
         }
     }
 
@@ -164,6 +170,15 @@ impl<'a> Explorer<'a> {
             self.world.next_sent(true).chain(self.world.late_requests()).map(|it| ((it, true), 1));
         let options = deliveries.chain(self.world.next_sent(false).map(|it| ((it, false), 2))).collect();
         let (sent, is_delivery) = weighted(&mut self.random, options)?;
+        if self.has_outage && self.world.hook_of(sent).is_some() {
+            return self.world.next_occurrence(u64::MAX);
+        }
+        if self.has_outage && sent.entry.request.is_some() && !is_delivery {
+            return Some(match sent.attempts == 0 && self.world.may_arrive(sent) {
+                true => StepAction::Deliver(sent.name.clone()),
+                false => StepAction::Settle(sent.name.clone(), Settlement::Unknown),
+            });
+        }
         if is_delivery || self.world.hook_of(sent).is_some() {
             return Some(StepAction::Deliver(sent.name.clone()));
         }
