@@ -75,8 +75,8 @@ export const respond = command({ args: { headers: Fields }, returns: Response },
   marks.set(key, attempt);
   return { status: attempt > 1n ? 404 : 200, body: "", headers: new Map([["X-Attempt", `${attempt}`]]) };
 });
-export const ship = command({}, (_, { post }) => {
-  for (const event of ["sent", "returned"]) post("bank", new TextEncoder().encode(event));
+export const ship = command({}, (_, { postRaw }) => {
+  for (const event of ["sent", "returned"]) postRaw("bank", new TextEncoder().encode(event));
 });
 
 export const spin = command({}, () => {
