@@ -72,7 +72,7 @@ pub(super) fn open(config: NodeConfig, Joined { directory, net }: Joined) -> Res
     let mut found = StartupState::of(logs, opened, &state, &snapshots)?;
     let (clock, raft_loop, registry) = (Clock::start(), RaftHandle::default(), Arc::new(Registry::default()));
     let [(ready, ready_queue), (bulk, bulk_queue), (long, long_queue)] = [(); 3].map(|()| channel::new());
-    let (background_tasks, queued_tasks) = BackgroundTasks::new();
+    let (task_sender, background_tasks) = BackgroundTasks::new();
     let (failure, log_reader, metrics) = (watch::Sender::new(None), log_db.reader(), Metrics::default());
     let log = start_log(log_db, metrics.stages.clone(), raft_loop.clone(), failure.clone())?;
     let context = Arc::new(NodeContext {
@@ -88,7 +88,7 @@ pub(super) fn open(config: NodeConfig, Joined { directory, net }: Joined) -> Res
         damage: Mutex::new(healing::known_damage(&directory.state(), &found)?),
         streamed: Mutex::default(),
         net,
-        background_tasks,
+        background_tasks: task_sender,
         roles: watch::Sender::new(0),
         unchecked: Mutex::default(),
         activity: Activity::default(),
@@ -128,8 +128,7 @@ pub(super) fn open(config: NodeConfig, Joined { directory, net }: Joined) -> Res
         module_cache,
         catalog,
     };
-    let parts = NodeParts::new(base, threads, removal, found);
-    Ok(StartedNode { parts, foreseen, background_tasks: queued_tasks })
+    Ok(StartedNode { parts: NodeParts::new(base, threads, removal, found), foreseen, background_tasks })
 }
 
 /// Whether this node has founded its cluster, and no other has joined.
