@@ -214,7 +214,9 @@ else
     trap 'rm -rf "$fresh"' EXIT
     build "$fresh"
     for guest in $guests $bad $bad_of_wasi; do
-        mv "$fresh/$guest.component.wasm" "$(place "$guest")"
+        # A new date would make cargo compile the crates that embed the component again.
+        built=$fresh/$guest.component.wasm
+        cmp -s "$built" "$(place "$guest")" || mv "$built" "$(place "$guest")"
         say "$(place "$guest"): $(wc -c <"$(place "$guest")") bytes"
     done
 fi
