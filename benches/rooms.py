@@ -16,7 +16,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-from turns import ISSUER, connect, issue_tokens
+from logins import ISSUER, issue_tokens
+from turns import connect
 
 COMPONENT = str(Path(__file__).resolve().parent.parent / "guests/rooms/rooms.component.wasm")
 PAGE = 50

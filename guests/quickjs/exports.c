@@ -217,7 +217,7 @@ static bool initialize(Bytes bundle, Refusal *refusal) {
     JSValue origins = call_hook("origins", 0, NULL);
     source_files = JS_GetPropertyStr(js, origins, "files");
     source_runs = JS_GetPropertyStr(js, origins, "runs");
-    JS_SetInterruptHandler(runtime, report_position, NULL);
+    if (JS_IsArray(source_runs)) JS_SetInterruptHandler(runtime, report_position, NULL);
 
     JS_RunGC(runtime);
     JSMemoryUsage usage;
