@@ -17,6 +17,7 @@ const LIBRARY_STEPS: [&[u8]; 2] = [br#"{"$migrate":{}}"#, br#"{"$index":{}}"#];
 const UNKNOWN_COMMAND: u32 = 2;
 
 /// Something that happens because time passes.
+#[allow(clippy::large_enum_variant, reason = "only tests create it")]
 pub enum Occurrence {
     LeaseEnd { ended: Ended, deadline_ms: u64 },
     Attempt(Attempt),

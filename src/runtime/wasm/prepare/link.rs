@@ -46,7 +46,7 @@ pub fn link(component: &[u8]) -> Result<Vec<u8>> {
     link_keeping(component, &[])
 }
 
-/// Like [`link`], but the functions of libraries that have one of the names `kept` stay exported.
+/// Like [`link()`], but the functions of libraries that have one of the names `kept` stay exported.
 pub fn link_keeping(component: &[u8], kept: &[&str]) -> Result<Vec<u8>> {
     binary::types(component)?;
     let graph = Graph::read(component)?;
