@@ -18,7 +18,7 @@ const PROVIDER: &str = "provider";
 const HAS_ROOM: &str = "the outbox has room";
 /// The interval of the schedule.
 const BEAT_SECONDS: u32 = 10;
-/// A schedule begins anew if the clocks have gone back by more than this.
+/// A schedule restarts if the clocks have gone back by more than this.
 const REWIND_SECONDS_MIN: u32 = 3_500;
 
 /// The coins that each standing order has yet to send.
