@@ -39,8 +39,24 @@ export const ASKED_POSITION = {
 };
 
 /**
+ * Lists the names and values in an object, at all depths. Calls no getter.
+ * @param {unknown} value
+ * @returns {unknown[]}
+ */
+function contents(value, seen = new Set()) {
+  if (typeof value !== "object" || value === null || seen.has(value)) return [value];
+  seen.add(value);
+  if (value instanceof Date) return [value.getTime()];
+  if (value instanceof Map || value instanceof Set) return contents([...value], seen);
+  return Object.keys(value).flatMap((name) => [
+    name,
+    ...contents(Object.getOwnPropertyDescriptor(value, name)?.value, seen),
+  ]);
+}
+
+/**
  * Declares a function that decides whether the caller has access. If a query looks at its caller only in one such
- * check, all users with the same verdict share the rest of its run. The function must change nothing.
+ * check, all users with the same verdict share the rest of its run. A check that changes its arguments shares nothing.
  * @template {unknown[]} A
  * @param {(...args: A) => boolean} decide
  * @returns {(...args: A) => boolean}
@@ -52,11 +68,16 @@ export function accessCheck(decide) {
     const host = current?.isObserved ? current.host : undefined;
     const known = host && ask(host, "check");
     if (known === "allowed" || known === "denied") return known === "allowed";
+    const before = known === "report" && contents(args);
     const verdict = decide(...args);
     if (typeof verdict !== "boolean") {
       throw new TypeError(`an access check returns true or false, not ${show(verdict)}`);
     }
-    if (host && known === "report") ask(host, verdict ? "allowed" : "denied");
+    if (host && before) {
+      const after = contents(args);
+      if (after.length === before.length && after.every((part, at) => Object.is(part, before[at])))
+        ask(host, verdict ? "allowed" : "denied");
+    }
     return verdict;
   };
 }

@@ -58,9 +58,22 @@ def check_volatile(node: Node, source: str) -> None:
     assert counts(node) == (hits, recordings + 2), (source, counts(node))
 
 
+def check_side_effects(node: Node) -> None:
+    """Access checks that write to a global, and that change their argument in only some states."""
+
+    def answers(function: str) -> set[bool]:
+        return {json.loads(get(node, f"/v1/machines/m/{function}")[0]) for _ in range(4)}
+
+    assert (answers("impure"), answers("filtered")) == ({True}, {False})
+    node.run("call", "m", "join", 9, "")
+    assert answers("filtered") == {True}
+
+
 def check(folder: Path, component: Path) -> None:
     with cluster(folder, 1) as [node]:
         node.run("machine", "create", "m", "--module", component)
         check_room(node)
         for source in ("time", "index", "revision", "clock", "elapsed", "random"):
             check_volatile(node, source)
+        if "typescript" in component.name:
+            check_side_effects(node)

@@ -2,7 +2,10 @@ package guest
 
 // Queries whose answers a node may reuse get a blank position, and ask for its parts by reserved keys.
 
-import "strconv"
+import (
+	"reflect"
+	"strconv"
+)
 
 // observeQuery asks whether the library can take a blank position.
 const observeQuery = `{"$observe":{}}`
@@ -24,12 +27,33 @@ func (v *View) position(name string, given uint64) uint64 {
 	return given
 }
 
-// AccessCheck declares a function that decides whether the caller has access to a subject. It must change nothing. If a
-// query looks at its caller only in one such check, all users with the same verdict share the rest of its run.
+// isSelfContained reports whether a copy of such a value shares nothing that can change.
+func isSelfContained(t reflect.Type) bool {
+	switch t.Kind() {
+	case reflect.Struct:
+		for i := range t.NumField() {
+			if !isSelfContained(t.Field(i).Type) {
+				return false
+			}
+		}
+		return true
+	case reflect.Array:
+		return isSelfContained(t.Elem())
+	default:
+		return t.Kind() <= reflect.Complex128 || t.Kind() == reflect.String
+	}
+}
+
+// AccessCheck declares a function that decides whether the caller has access to a subject. If a query looks at its
+// caller only in one such check, all users with the same verdict share the rest of its run. That needs a subject
+// without pointers, slices and maps, through which the check could change the query's variables.
 func AccessCheck[S any](decide func(view *View, subject S) bool) func(reader Reader, subject S) bool {
 	// A closure could assign to a query's variables, which a shared run would miss.
 	if machine.isRunning() {
 		panic("AccessCheck is called during an input: declare the check as a package variable")
+	}
+	if !isSelfContained(reflect.TypeFor[S]()) {
+		return func(reader Reader, subject S) bool { return decide(reader.view(), subject) }
 	}
 	return func(reader Reader, subject S) bool {
 		view := reader.view()

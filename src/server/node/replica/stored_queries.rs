@@ -204,13 +204,23 @@ impl StoredQueries {
         let is_live = kind == CallKind::Live;
         // Those who share the run must not learn the random bytes of its user's other queries.
         let label = if is_live { blake3::hash(request).to_string() } else { String::new() };
-        let begun = CallState::for_query(view, seen, &state.applied).with_user(user).with_random_label(label);
-        let (mut call_state, ending) = match pool.1.is_observable() {
-            true => {
-                pool.1.query_once(begun.with_observation(Observation::new(*verdict)), seen, request, budget)
-            }
-            false => pool.1.query_fresh(begun, seen, request, budget),
+        let begin = |view| {
+            CallState::for_query(view, seen, &state.applied).with_user(user).with_random_label(label.clone())
         };
+        let whole = |view| pool.1.query_fresh(begin(view), seen, request, budget);
+        let (mut call_state, mut ending) = match pool.1.is_observable() {
+            true => pool.1.query_once(
+                begin(view.clone()).with_observation(Observation::new(*verdict)),
+                seen,
+                request,
+                budget,
+            ),
+            false => whole(view.clone()),
+        };
+        // A check that sets a variable must not be skipped. The whole run is then this user's alone.
+        if verdict.is_some() && is_final(&ending) && !is_same(&ending, &whole(state.view.clone()).1) {
+            (call_state, ending) = whole(view);
+        }
         long.set(request, last_query_fuel() >= SHORT_QUERY_FUEL);
         let verdict = call_state.observation().and_then(Observation::verdict);
         let ending = if verdict.is_some() { Ending::Answer(Bytes::new()) } else { ending };
@@ -263,6 +273,14 @@ fn seen(read_state: &ReadState, replica: &Replica, context: &NodeContext) -> Que
 
 fn call_state(read_state: &ReadState, seen: QueryView, user: &str) -> CallState {
     CallState::for_query(read_state.view.clone(), seen, &read_state.applied).with_user(user)
+}
+
+fn is_same(first: &Ending, second: &Ending) -> bool {
+    match (first, second) {
+        (Ending::Answer(first), Ending::Answer(second)) => first == second,
+        (Ending::Refused(first), Ending::Refused(second)) => first == second,
+        _ => false,
+    }
 }
 
 fn is_exhausted(ending: &Ending) -> bool {

@@ -29,6 +29,19 @@ const checked = forMembers(mayRead);
 export const unshared = forMembers(isMember);
 export { checked as private, latest as public };
 
+let checks = 0;
+const counted = accessCheck(() => ++checks > 0);
+export const impure = query({ returns: t.bool }, () => counted() && checks > 0);
+
+const narrowed = accessCheck((filter: { room?: number }) => {
+  if (members.has([9, ""])) filter.room = 9;
+  return true;
+});
+export const filtered = query({ returns: t.bool }, () => {
+  const filter = {};
+  return narrowed(filter) && "room" in filter;
+});
+
 export const volatile = query({ args: { source: t.string }, returns: t.f64 }, ({ source }, context) => {
   if (source === "time") return context.time;
   if (source === "index") return Number(context.index);
