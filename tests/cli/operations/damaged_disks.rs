@@ -132,6 +132,8 @@ fn a_single_node_finds_damage_by_itself_keeps_the_last_copy_and_names_the_way_ba
     let node = start();
     wait_for_doctor(&node, &advice);
     node.run(["kv", "put", "meanwhile", "1"]).ok();
+    node.run(["backup", &location]).failed(1, &advice[..1]);
+    assert!(!data.join("state.damaged-1").exists() && node.run(["kv", "get", "meanwhile"]).ok() == "1");
     node.kill();
     let node = start();
     wait_for_doctor(&node, &advice);
@@ -171,6 +173,22 @@ fn a_push_heals_the_damaged_module_of_a_single_node() {
     node.run(["module", "push", &component("counter")]).ok();
     wait_healed(&node, "sum", root.path());
     assert_eq!(node.run(["query", "sum", ""]).ok(), "5");
+}
+
+#[test]
+fn a_leader_whose_running_code_is_damaged_compiles_it_again() {
+    let mut three = with_short_logs();
+    let data = three.directory.path().join("n0");
+    three.create("sum", &component("counter"));
+    lead(three.node(0), "sum", "n0");
+    three.node(0).run(["apply", "sum", "5"]).ok();
+    let file = files_with(&data.join("modules/compiled"), "cwasm").remove(0);
+    let intact = std::fs::read(&file).unwrap();
+    flip_bit(&file, 0);
+    WAIT.until("the code is intact again", || std::fs::read(&file).is_ok_and(|bytes| bytes == intact));
+    wait_healed(three.node(1), "sum", &data);
+    assert_eq!(three.node(0).run(["query", "sum", ""]).ok(), "5");
+    assert_has(&three.take(0).stop(), &["starting again", "running code is damaged", file.to_str().unwrap()]);
 }
 
 #[test]

@@ -32,6 +32,7 @@ use crate::node::upkeep::resident_snapshots;
 
 /// The most bytes of entries in a segment of the log, unless it has only one.
 const SEGMENT_BYTES_MAX: usize = 8 << 20;
+const SCRUB_SLICE_BYTES: u64 = 16 << 20;
 
 /// Writes the data of a transfer. Blocks.
 type Producer = Box<dyn FnOnce(&mut dyn Write) -> Result<(), Error> + Send>;
@@ -137,6 +138,7 @@ impl Backups {
         if applied_state.encode() == request.unless_head {
             return Ok(StepResponse { head: request.unless_head, ..StepResponse::default() });
         }
+        self.refuse_damaged(replica.group).await?;
         let backups = self.clone();
         if request.only_small {
             return background::run("backup", move || backups.small_state(&machine)).await?;
@@ -144,6 +146,21 @@ impl Backups {
         let (applied_state, producer) =
             background::run("backup", move || backups.pin_state(&machine)).await??;
         Ok(StepResponse { head: applied_state.encode().into(), ..self.begin_export(producer, archiver)? })
+    }
+
+    /// Keeps an export from reading known damage, which would stop the node with its intact machines.
+    async fn refuse_damaged(&self, group: GroupId) -> Result<(), Error> {
+        if self.context.damage.lock().state.is_none() {
+            return Ok(());
+        }
+        let mut scrub = self.context.state.scrub(Some(group));
+        while !scrub.is_done() {
+            let advance = move || scrub.advance(SCRUB_SLICE_BYTES).map(|()| scrub);
+            scrub = background::run("backup", advance)
+                .await?
+                .map_err(|why| Error::Unavailable(why.to_string()))?;
+        }
+        Ok(())
     }
 
     /// The whole state of a small stored machine, and an empty response for any other. Blocks.

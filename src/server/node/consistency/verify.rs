@@ -53,6 +53,10 @@ impl ConsistencyChecker {
     /// entry.
     pub async fn beacon_here(&self, group: GroupId) -> Result<Index, Error> {
         let applied_state = self.registry.serving(group)?.read_state().applied;
+        // With damaged code, this hash would halt the healthy replicas.
+        if let Some(module) = applied_state.module {
+            self.modules.check_code(module).await?;
+        }
         Ok(self.router.propose_here(group, &consistency_check::beacon(&applied_state)).await?.applied.index)
     }
 

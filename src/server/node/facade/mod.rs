@@ -393,6 +393,7 @@ impl Node {
             lifecycle.spawn(parts.healer.clone().heal()),
             lifecycle.spawn(parts.healer.clone().keep_scrubbing()),
             lifecycle.spawn(parts.modules.clone().keep_unloading()),
+            lifecycle.spawn(parts.modules.clone().keep_checking_code()),
         ];
         if parts.base.context.net.is_some() {
             tasks.push(lifecycle.spawn(parts.controller.clone().run()));

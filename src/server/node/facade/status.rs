@@ -10,6 +10,7 @@ use crate::id::{GroupId, NodeId};
 use crate::messages::{HealthCheck, NodeOverview, NodeReport, NodeStatus, ReplicaLog};
 use crate::node::ClusterClock;
 use crate::node::module_cache::builtin;
+use crate::node::modules::DAMAGED_CODE;
 use crate::storage::damage::DamageRecord;
 use crate::storage::state::salvage;
 use crate::tls::TlsServer;
@@ -76,6 +77,12 @@ impl Node {
     pub fn needs_salvage(data_dir: &Path) -> bool {
         let path = data_dir.join("state");
         matches!(DamageRecord::of(&path).read(), Ok(Some(_))) && salvage::missing_bytes(&path) == 0
+    }
+
+    /// Whether a node has stopped with this text because its compiled code is damaged.
+    #[doc(hidden)]
+    pub fn needs_compilation(fault: &str) -> bool {
+        fault.contains(DAMAGED_CODE)
     }
 
     /// The nodes whose disk is full, as far as they can reach this one.

@@ -97,6 +97,7 @@ impl Healer {
     pub async fn scrub_here(self: &Arc<Self>, group: GroupId) -> Result<(), Error> {
         let closed = || Error::Unavailable("the replica is not open on its node".into());
         let module = self.registry.by_group(group).ok_or_else(closed)?.module;
+        self.modules.check_code(module).await?;
         self.scrub_module(module).await?;
         let of_module = self.module_cache.damaged().remove(&module);
         self.scrub_snapshot(group).await?;

@@ -58,12 +58,15 @@ impl Health {
         let mut problems = Vec::from_iter(self.module_cache.damaged().into_values().take(1));
         problems.extend(damage.log.map(|problem| format!("the log is damaged ({problem}). {REPAIR}")));
         problems.extend(damage.state.map(|problem| {
-            let condition = match salvage::missing_bytes(&path) {
-                0 if catalog.nodes.len() == 1 => return format!(
-                    "the state is damaged ({problem}). Back up the machines that pass `statehouse machine \
-                     verify`, each with --machine, and restart the node. For each other one, run {RESTORE}"
-),
-0 => "the other nodes can do without it".to_owned(),
+            let missing_bytes = salvage::missing_bytes(&path);
+            if missing_bytes == 0 && catalog.nodes.len() == 1 {
+                return format!(
+                    "the state is damaged ({problem}). Back up the intact machines, and restart the node. \
+                     For each machine that fails `statehouse machine verify`, run {RESTORE}"
+                );
+            }
+            let condition = match missing_bytes {
+                0 => "the other nodes can do without it".to_owned(),
                 bytes => format!("{} more are free on its disk", HumanBytes(bytes)),
             };
             format!("the state is damaged ({problem}): the node restarts and heals once {condition}")

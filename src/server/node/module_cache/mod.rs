@@ -125,6 +125,16 @@ impl ModuleCache {
             || matches!(self.files.artefact(digest, self.fingerprint()), Ok(Artefact::Ready(_)))
     }
 
+    /// Reads the compiled code of a loaded module. If that is damaged, removes its file and says why.
+    pub(in crate::node) fn damage_of_code(&self, digest: Digest) -> Result<Option<String>, Error> {
+        let artefact = self.is_loaded(digest).then(|| self.files.artefact(digest, self.fingerprint()));
+        Ok(match artefact.transpose()? {
+            // A deletion may have unloaded it meanwhile, and removed its checksum.
+            Some(Artefact::Removed(why)) if self.is_loaded(digest) => Some(why),
+            _ => None,
+        })
+    }
+
     /// Whether the module is compiled and intact, or cannot be compiled.
     pub fn is_settled(&self, digest: Digest) -> bool {
         self.failed.lock().contains_key(&digest)
@@ -214,9 +224,12 @@ impl ModuleCache {
         Ok(())
     }
 
-    /// Stores code that this program has compiled from a module.
+    /// Stores code that this program has compiled from a module. A loaded module keeps its file.
     pub fn put_compiled(&self, digest: Digest, code: &[u8]) -> Result<(), Error> {
-        Ok(self.files.store_artefact(digest, self.fingerprint(), code).map(drop)?)
+        if !self.is_loaded(digest) {
+            self.files.store_artefact(digest, self.fingerprint(), code)?;
+        }
+        Ok(())
     }
 
     /// The modules whose bytes are here.
@@ -248,8 +261,8 @@ impl ModuleCache {
         if uses.iter().filter_map(Weak::upgrade).any(|used| used.module == digest && used.group.is_none()) {
             return Ok(false);
         }
-        self.files.remove(digest)?;
         self.loaded.lock().remove(&digest);
+        self.files.remove(digest)?;
         self.failed.lock().remove(&digest);
         self.damaged.lock().remove(&digest);
         self.interfaces.write().remove(&digest);

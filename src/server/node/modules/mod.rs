@@ -1,7 +1,7 @@
 //! Uploads modules to the cluster, finds them, and deletes them.
 //!
 //! # Layout
-//! - `unloading`: frees the memory of modules that no machine runs
+//! - `unloading`: frees the memory of modules that no machine runs; `mapped_code`: checks the others' code
 //! - `compilation`: compiles modules ahead of their use, and waits for other nodes to do so
 //! - `deletion`: deletes modules; `needs`: finds those that this node's replicas need
 //! - `interfaces`: the interfaces and table descriptions of typed machines
@@ -10,6 +10,7 @@
 mod compilation;
 mod deletion;
 mod interfaces;
+mod mapped_code;
 mod needs;
 mod replication;
 mod unloading;
@@ -20,6 +21,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+pub(in crate::node) use self::mapped_code::DAMAGED_CODE;
 use super::background;
 use super::base::Base;
 use super::config::NodeConfig;
