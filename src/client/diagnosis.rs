@@ -71,8 +71,13 @@ fn examine(nodes: &[NodeOverview], outdated_machines: &[String]) -> Vec<Finding>
     offsets_ms.sort_unstable();
     // The answering node's clock may be the wrong one. Of two clocks, neither is known to be right.
     let (usual_ms, others) = match offsets_ms.len() {
-        ..3 => (0, "the answering node's"),
-        count => (offsets_ms[count / 2], "most nodes'"),
+        ..3 => {
+            let examined = nodes
+                .iter()
+                .filter_map(|it| Some((it.report.as_ref().ok()?.clock_offset_ms.abs(), &it.member.name)));
+            (0, format!("that of {}, and either may be wrong", examined.min().map_or("", |(_, name)| name)))
+        }
+        count => (offsets_ms[count / 2], "most nodes'".into()),
     };
     for node in nodes {
         let name = &*node.member.name;
