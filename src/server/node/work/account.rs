@@ -104,7 +104,9 @@ impl WorkAccount {
 
     /// Whether it is heavy while a light account is active.
     pub(super) fn gives_way(&self) -> bool {
-        self.now_ns() < self.node.light_until_ns.load(Ordering::Relaxed) && self.is_heavy()
+        let NodeWork { light_until_ns, light_commands, .. } = &*self.node;
+        (self.now_ns() < light_until_ns.load(Ordering::Relaxed) || Arc::strong_count(light_commands) > 1)
+            && self.is_heavy()
     }
 
     /// Its rank in a queue: the time at which its work will have faded to a millisecond. So later arrivals

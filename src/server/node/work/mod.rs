@@ -50,6 +50,8 @@ struct NodeWork {
     cores: usize,
     /// Until when a light account counts as active.
     light_until_ns: AtomicU64,
+    /// Has one more reference for each light account's command in a log, where it may wait for long.
+    light_commands: Arc<()>,
     /// The time from which the updates of live queries are within their share of the cores again.
     updates_resume_ns: AtomicU64,
     large_updates: TurnQueue,
@@ -76,6 +78,7 @@ impl WorkAccounts {
             clock,
             cores: std::thread::available_parallelism().map_or(1, usize::from),
             light_until_ns: AtomicU64::new(0),
+            light_commands: Arc::default(),
             updates_resume_ns: AtomicU64::new(0),
             large_updates: TurnQueue::new(1),
             unsent: Limit::new(usize::MAX),

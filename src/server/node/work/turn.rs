@@ -123,6 +123,7 @@ pub(in crate::node) struct CommandTurn<'a> {
     function: u64,
     begun_ns: u64,
     _places: (Arc<CommandWindow>, Option<OwnedSemaphorePermit>),
+    _light: Option<Arc<()>>,
 }
 
 impl CommandTurn<'_> {
@@ -218,7 +219,14 @@ impl WorkAccount {
             self.wait_among_heavy(machine.long_commands.clone(), cost_ns).await;
         }
         drop(next);
-        Ok(CommandTurn { account: self, function, begun_ns: self.now_ns(), _places: (window, places) })
+        let _light = (!self.is_heavy()).then(|| self.node.light_commands.clone());
+        Ok(CommandTurn {
+            account: self,
+            _light,
+            function,
+            begun_ns: self.now_ns(),
+            _places: (window, places),
+        })
     }
 
     /// Spaces the long commands of all heavy accounts, so that a light one waits for only one of them.
