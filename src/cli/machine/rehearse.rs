@@ -337,7 +337,7 @@ fn not_tried(report: &RehearsalReport) -> Vec<String> {
     }
     if report.outdated_commands > 0 {
         let commands = count(report.outdated_commands, "recent command");
-        gaps.push(format!("{commands} from before the end of an import, a repair or a migration"));
+        gaps.push(format!("{commands} from before the end of an import, repair, migration or index build"));
     }
     if report.skipped_entries > 0 {
         let skipped = HumanCount(report.skipped_entries);

@@ -51,8 +51,8 @@ pub struct UpgradeCommand {
     /// Upgrade even if that loses or hides rows, values, timers or replies
     #[arg(long)]
     accept_data_loss: bool,
-    /// Do not wait until new indexes and counts are built, and rows converted. Calls that need those indexes
-    /// then wait instead
+    /// Do not wait until the rows are converted. With --force, also switch before the indexes are built:
+    /// calls that need them then wait instead
     #[arg(long)]
     no_wait: bool,
     /// How long the former state is kept for `machine rollback --state`: 24h by default, at most 30d; 0 keeps
@@ -83,7 +83,7 @@ impl UpgradeCommand {
         let may_migrate = tables.is_some() && interface.is_some();
         let (is_unchecked, tables) = (tables.is_none() && interface.is_some(), tables.unwrap_or_default());
         let mut build = self.index_build(client, &module, &tables).await?;
-        let is_immediate = self.no_wait && build.before.len() + build.afterwards.len() > 0;
+        let is_immediate = self.skips_build() && build.before.len() + build.afterwards.len() > 0;
         if is_immediate {
             build.afterwards.append(&mut build.before);
         }
@@ -211,6 +211,11 @@ impl UpgradeCommand {
         client.compare_tables(request).await
     }
 
+    /// Whether the user has accepted that calls wait for the indexes.
+    fn skips_build(&self) -> bool {
+        self.no_wait && self.force
+    }
+
     /// The indexes that are built before the upgrade, and after it.
     pub async fn index_build(
         &self,
@@ -224,8 +229,9 @@ impl UpgradeCommand {
                 ..Default::default()
             });
         }
-        let _progress = Progress::start("planning the indexes, once the leader has compiled the module");
-        client.describe_index_build(&self.name, module, !self.no_wait).await
+        let _progress =
+            Progress::start("planning the indexes: the leader compiles the module, and tries each row");
+        client.describe_index_build(&self.name, module, !self.skips_build()).await
     }
 
     /// The warnings that come before the upgrade.

@@ -11,7 +11,7 @@ use super::columns::RowColumns;
 use super::remote::{RemoteTable, accepted, unreadable};
 use super::{TableName, list};
 use crate::cli::input::payload;
-use crate::cli::{Global, Usage};
+use crate::cli::{Global, Usage, output};
 use crate::error::Error;
 use crate::messages::tables::write_refusal::Cause;
 use crate::messages::tables::{KeyValue, WriteResponse};
@@ -74,8 +74,9 @@ impl PutRow {
             let row = remote.look_up(self.name.read_request(), std::slice::from_ref(&key)).await?.remove(0);
             ensure!(
                 is_whole || row.error.is_empty(),
-                "{}. Give every field, or its whole value as JSON",
-                unreadable(&row)
+                "{}. Give every field, or its whole value as JSON. It is stored as: {:.2000}",
+                unreadable(&row),
+                output::printable_json(&row.stored)
             );
             let present = match row.key.is_empty() || !row.error.is_empty() {
                 true => Vec::new(),

@@ -110,7 +110,9 @@ impl TablePass {
                 format!("then run `statehouse table reindex {machine} {table}`"),
             ),
         };
-        let text = format!("{finding}{rows}\nMend them with `statehouse table put` or `delete`, {next}");
+        // An incomplete unique index refuses writes.
+        let mend = if self.is_migration || self.progress.done { "Mend" } else { "Once it has ended, mend" };
+        let text = format!("{finding}{rows}\n{mend} them with `statehouse table put` or `delete`, {next}");
         (*failed > 0 || *duplicates > 0).then(|| output::printable_lines(&text))
     }
 }

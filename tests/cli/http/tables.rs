@@ -45,7 +45,7 @@ fn with_unfinished_index() -> Node {
     let node = Node::temporary(&[]).with_machine("bank", &component("plain-lots"));
     // The unreadable row 1 of `lots` keeps the indexes from becoming complete.
     node.run(["call", "bank", "raw-put", "bG90cwAAAAAAAAAAAQ==", "e30="]).ok();
-    node.run(["machine", "upgrade", "bank", "--module", &component("lots"), "--no-wait"]).ok();
+    node.run(["machine", "upgrade", "bank", "--module", &component("lots"), "--no-wait", "--force"]).ok();
     node.run(["table", "list", "bank", "--wait"]).failed(1, &["1 failed"]);
     node
 }

@@ -118,7 +118,7 @@ fn the_library_builds_indexes_after_an_upgrade_that_does_not_wait() {
     for line in ["call m fill 600", "outbox pause m", "call m close-after c600 0"] {
         run(&node, line).ok();
     }
-    let upgraded = upgrade(&node, &indexed, "--no-wait --guard 1h --guard-crashes 1");
+    let upgraded = upgrade(&node, &indexed, "--no-wait --force --guard 1h --guard-crashes 1");
     assert_has(&upgraded.stderr, &["the index by code", "the count", "calls wait for these"]);
     assert_has(run(&node, "doctor").text(), &["has not finished building"]);
     run(&node, "outbox resume m").ok();
@@ -155,7 +155,7 @@ fn duplicates_fail_the_rehearsal_the_upgrade_and_the_doctor() {
     let lot = r#"{"title":"","seller":"","code":"c1","price":"1","ends":"2027-01-01T00:00:00Z","open":true}"#;
     node.run(["call", "m", "add", lot]).ok();
     assert_has(run(&node, &format!("machine rehearse m --module {indexed}")).text(), &["duplicates (1)"]);
-    upgrade(&node, &indexed, "--no-wait").ok();
+    upgrade(&node, &indexed, "--no-wait --force").ok();
     let upgraded = upgrade(&node, &indexed, "");
     assert_eq!(upgraded.code, 1);
     assert_has(&upgraded.stderr, &["error: the upgrade is done", "1 duplicate", "table reindex m lots"]);

@@ -64,7 +64,9 @@ fn no_write_is_refused_while_indexes_come_and_go() {
     assert_has(&upgraded.stderr, &["builds these first", "the index by code", "the count", "rollback m`"]);
     run(&node, "machine rollback m").ok();
     upgrade(&node, "lots", "").ok();
-    upgrade(&node, "later-lots", "").ok();
+    let unawaited = upgrade(&node, "later-lots", "--no-wait");
+    assert_has(&unawaited.stderr, &["builds these first"]);
+    run(&node, "table list m --wait").ok();
     is_over.store(true, Ordering::SeqCst);
     let rounds = Vec::from_iter(writers.into_iter().map(|writer| runtime.block_on(writer).unwrap()));
     assert_has(run(&node, "call m count").ok(), &[&(700 + rounds[0]).to_string()]);
@@ -93,6 +95,13 @@ fn a_refused_upgrade_leaves_no_entries() {
     run(&node, "machine set m state_bytes_max=1000000").ok();
     upgrade(&node, "lots", "").ok();
     await_entries(&node, 1_400);
+    run(&node, "call m resell 654 bob").ok();
+    let preview = run(&node, "machine rollback m --state --dry-run --limit 1");
+    assert!(
+        preview.ok().lines().any(|line| line.contains("lots") && line.contains("654")),
+        "{}",
+        preview.text()
+    );
     run(&node, "machine rollback m --state --yes").ok();
     await_entries(&node, 0);
 }
@@ -231,7 +240,7 @@ fn an_unfinished_build_goes_on_after_a_restore_and_does_not_mislead_the_library(
     assert_is_indexed(&restored);
     await_entries(&restored, 7_000);
 
-    run(&node, &format!("machine upgrade m --module {module} --no-wait")).ok();
+    run(&node, &format!("machine upgrade m --module {module} --no-wait --force")).ok();
     run(&node, "table list m --wait").ok();
     assert_is_indexed(&node);
 }

@@ -55,7 +55,7 @@ fn an_imported_machine_finishes_its_indexes() {
     for line in ["call m fill 350", "outbox pause m"] {
         run(&node, line).ok();
     }
-    upgrade(&node, &component("lots"), "--no-wait").ok();
+    upgrade(&node, &component("lots"), "--no-wait --force").ok();
     let file = write_file(node.directory(), "rows", run(&node, "machine export m").ok());
     assert_has(run(&node, &format!("machine import copy {file}")).ok(), &["paused"]);
     follow(&node, &run(&node, "table list copy --wait"), "outbox resume").ok();

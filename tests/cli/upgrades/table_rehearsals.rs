@@ -57,7 +57,7 @@ fn calls_that_met_an_unfinished_index_are_no_differences() {
     for line in ["call m fill 350", "outbox pause m"] {
         run(&node, line).ok();
     }
-    upgrade(&node, &component("lots"), "--no-wait").ok();
+    upgrade(&node, &component("lots"), "--no-wait --force").ok();
     assert_has(&run(&node, "--timeout 5s call m fill 1").stderr, &["not ready"]);
     let rehearse = format!("machine rehearse m --module {}", push_copy(&node, node.directory(), "lots"));
     assert_has(run(&node, &rehearse).text(), &["Inconclusive: no command"]);

@@ -145,6 +145,14 @@ fn lost_keys(view: &dyn View, kept: &KeptState, prefix: &[u8], keys_max: usize) 
             KeyChange::Deleted => (&mut lost.deleted, "deleted"),
         };
         *count += 1;
+        // The entries of indexes sort first, and must not hide the rows.
+        let is_reserved = |key: &[u8]| key.starts_with(b"\0");
+        if lost.keys.len() == keys_max
+            && !is_reserved(key)
+            && lost.keys.first().is_some_and(|it| is_reserved(&it.key))
+        {
+            lost.keys.remove(0);
+        }
         if lost.keys.len() < keys_max {
             let shown = Bytes::copy_from_slice(&key[..key.len().min(SHOWN_BYTES_MAX)]);
             lost.keys.push(construct!(LostKey {
