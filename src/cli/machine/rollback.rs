@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::external_effects;
 use super::index_build::with_progress;
 use super::replay::counted;
+use crate::access::PartKind;
 use crate::cli::input::confirmation::confirm;
 use crate::cli::{Global, output};
 use crate::client::Client;
@@ -283,8 +284,20 @@ impl RollbackOptions {
             ));
         }
         drop(progress);
+        site_notice(client, name).await.into_iter().for_each(output::notice);
         global.print(report.json, report.lines.join("\n"))
     }
+}
+
+/// Points out the site of the machine's application, if the user may see its record.
+async fn site_notice(client: &Client, machine: &str) -> Option<String> {
+    let (records, machine) =
+        (client.applications().await.ok()??.applications, PartKind::Machine.named(machine));
+    let mut parts = records.iter().filter(|it| it.parts.contains(&machine)).flat_map(|it| &it.parts);
+    let site = &parts.find(|part| part.kind() == PartKind::Site)?.name;
+    Some(format!(
+        "warning: the site {site} keeps its present pages: deploy the former sources to return those too"
+    ))
 }
 
 /// The result of a rollback, in both forms.

@@ -167,6 +167,16 @@ fn environments_have_their_own_hosts_and_a_deployment_repairs_changed_chunks() {
 }
 
 #[test]
+fn a_rollback_says_that_the_site_stays() {
+    let (node, checkout) = (Node::temporary(&PUBLIC), desk(SITE));
+    build(&checkout, 1);
+    checkout.deploy(&node, "").ok();
+    run(&node, &format!("machine upgrade desk --force --accept-data-loss --module {}", component("rooms")))
+        .ok();
+    assert_has(&run(&node, "machine rollback desk").stderr, &["the site web keeps its present pages"]);
+}
+
+#[test]
 fn a_page_from_one_node_finds_its_script_at_all_others_during_and_after_deployments() {
     let (three, checkout) = (ThreeNodes::start_empty(&PUBLIC), desk(SITE));
     let publish = |version: usize| {
