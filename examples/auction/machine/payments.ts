@@ -39,17 +39,17 @@ function ask(id: number, sale: Infer<typeof Sale>, { request, time }: Context) {
 }
 
 /** Any other outcome leaves the payment due: this request or an earlier one may have charged the buyer. */
-export const answered = task({ args: { id: t.u32 } }, ({ id }, { outcome }) => {
-  if (outcome?.status === "answered") record(id, JSON.parse(outcome.text));
+export const answered = task({ args: { id: t.u32 } }, ({ id }, { outcome, time }) => {
+  if (outcome?.status === "answered") record(id, JSON.parse(outcome.text), time);
   if (outcome?.status === "refused" && outcome.code === 402)
-    record(id, JSON.parse(outcome.text).error.payment_intent);
+    record(id, JSON.parse(outcome.text).error.payment_intent, time);
 });
 
 /** The hook calls this once for each event whose signature is valid. */
-export const paymentEvent = command({ args: { body: t.string } }, ({ body }) => {
+export const paymentEvent = command({ args: { body: t.string } }, ({ body }, { time }) => {
   const { type, data } = JSON.parse(body);
   if (type.startsWith("payment_intent.") && data.object.metadata.lot)
-    record(Number(data.object.metadata.lot), data.object);
+    record(Number(data.object.metadata.lot), data.object, time);
 });
 
 /** The schedule calls this. The payments take turns. */
@@ -58,9 +58,10 @@ export const reconcile = command({}, (_, context) => {
   for (const [id, sale] of Array.from(due)) ask(id, sale, context);
 });
 
-function record(id: number, intent: { id: string; status: string }) {
+function record(id: number, intent: { id: string; status: string }, time: number) {
   const sale = sales.get(id);
   // Older news can arrive after the result.
   if (!sale || sale.payment === "paid" || sale.payment === "declined") return;
-  sales.set(id, { ...sale, intent: intent.id, payment: RESULTS[intent.status] ?? "due" });
+  const payment = RESULTS[intent.status] ?? "due";
+  sales.set(id, { ...sale, intent: intent.id, payment, asked: new Date(time) });
 }

@@ -11,7 +11,7 @@ export const lots = table("lots", t.u32, Lot).index("isOpen", "ends");
 const Bid = t.record("bid", { maximum: t.u32, placed: t.timestamp });
 export const bids = table("bids", t.tuple(t.string, t.u32), Bid);
 
-/** The lots that were sold. `intent` is the payment's id at the service, and `asked` the time of the last request. */
+/** The sold lots. `intent` is the payment's id at the service, and `asked` the time of the last request or news. */
 export const Payment = t.enum("payment", ["due", "paid", "declined", "unknown"]);
 export const Sale = t.record("sale", {
   buyer: t.string,
