@@ -66,6 +66,8 @@ pub struct ArgumentChooser<'a> {
     examples: Vec<KnownValue>,
     known: Vec<KnownValue>,
     has_extremes: bool,
+    /// The arguments of each function's last call that was accepted, or refused with a hint such as a limit.
+    promising: BTreeMap<(usize, String), Value>,
     /// The accepted calls and all calls, of all runs.
     results: BTreeMap<OriginKey, (usize, usize)>,
     /// The origins in the last call, and the step from which it last took a value.
@@ -96,6 +98,7 @@ impl<'a> ArgumentChooser<'a> {
             examples,
             known,
             has_extremes: false,
+            promising: BTreeMap::new(),
             results,
             chosen,
             related: None,
@@ -104,6 +107,7 @@ impl<'a> ArgumentChooser<'a> {
 
     pub fn begin_run(&mut self) {
         self.known.clear();
+        self.promising.clear();
         self.has_extremes = self.random.one_in(2);
     }
 
@@ -121,10 +125,25 @@ impl<'a> ArgumentChooser<'a> {
             Some(example) if self.blueprint.users[user].is_hook() || self.random.one_in(5) => {
                 literal(example)
             }
-            _ => self.generate(machine, function, now_ms),
+            _ => {
+                let fresh = self.generate(machine, function, now_ms);
+                self.vary(machine, function, fresh)
+            }
         };
         let named = function.parameters.iter().map(|it| (it.name.clone(), arguments[&it.name].take()));
         named.filter(|(_, value)| !value.is_null()).collect()
+    }
+
+    /// Often repeats a promising call with one fresh argument, so that many calls concern the same row.
+    fn vary(&mut self, machine: usize, function: &Function, mut fresh: Value) -> Value {
+        let earlier = self.promising.get(&(machine, function.name.clone()));
+        let Some(earlier) = earlier.filter(|_| function.parameters.len() > 1 && self.random.one_in(2)) else {
+            return fresh;
+        };
+        let (mut varied, name) = (earlier.clone(), &pick(&mut self.random, &function.parameters).name);
+        varied[name] = fresh[name].take();
+        self.chosen.retain(|(_, _, own, _)| own == name);
+        varied
     }
 
     fn generate(&mut self, machine: usize, function: &Function, now_ms: u64) -> Value {
@@ -137,7 +156,8 @@ impl<'a> ArgumentChooser<'a> {
                     .results
                     .get(&(machine, function.name.clone(), name.into(), origin))
                     .unwrap_or(&(0, 0));
-                (origin, weight * (3 + 50 * (accepted + 1) / (all + 2)).pow(2))
+                let factor = if origin == ValueOrigin::Answer && is_id(name) { 5 } else { 1 };
+                (origin, factor * weight * (3 + 50 * (accepted + 1) / (all + 2)).pow(2))
             }));
             while let Some(origin) = weighted(&mut self.random, options.clone()) {
                 let found = match origin {
@@ -159,7 +179,7 @@ impl<'a> ArgumentChooser<'a> {
     /// Replaces an id with the answer that gave it, so that it keeps its meaning when steps are deleted.
     fn as_reference(&self, name: &str, ty: &Type, value: Value) -> Value {
         let answer = self.known.iter().find(|it| it.is_answer && it.ty == *ty && it.value == value);
-        answer.filter(|_| name == "id" || name.ends_with("-id")).map_or(value, |it| it.argument.clone())
+        answer.filter(|_| is_id(name)).map_or(value, |it| it.argument.clone())
     }
 
     fn invent(&mut self, name: &str, ty: &Type, now_ms: u64) -> Option<Value> {
@@ -190,8 +210,9 @@ impl<'a> ArgumentChooser<'a> {
         // The parts of a key belong together, and recent values name things that are still in use.
         if self.random.one_in(2) && fitting.iter().any(|it| Some(it.label) == self.related) {
             fitting.retain(|it| Some(it.label) == self.related);
-        } else if origin != ValueOrigin::Example && self.random.one_in(2) {
-            fitting.drain(..fitting.len().saturating_sub(2));
+        } else if origin != ValueOrigin::Example {
+            let recent = *pick(&mut self.random, &[1, 1, 3, KNOWN_MAX]);
+            fitting.drain(..fitting.len().saturating_sub(recent));
         }
         let known = fitting.get(self.random.below(fitting.len().max(1)))?;
         self.related = Some(known.label);
@@ -254,6 +275,12 @@ impl<'a> ArgumentChooser<'a> {
         } else if let (Some(ty), Some(error)) = (&function.error, &world.last_error) {
             walk("", ty, &mut literal(error), "", &mut add_plain);
         }
+        if answer.is_some() || !learned.is_empty() {
+            self.promising
+                .insert((call.machine, call.function.clone()), Value::from_iter(call.arguments.clone()));
+        } else if self.random.one_in(2) {
+            self.promising.remove(&(call.machine, call.function.clone()));
+        }
         self.known.extend(learned);
         self.known.drain(..self.known.len().saturating_sub(KNOWN_MAX));
     }
@@ -297,6 +324,10 @@ fn walk(name: &str, ty: &Type, value: &mut Value, pointer: &str, visit: &mut Lea
         },
         (_, value) => visit(name, ty, value, pointer),
     }
+}
+
+fn is_id(name: &str) -> bool {
+    name == "id" || name.ends_with("-id")
 }
 
 pub fn integer_of(value: &Value) -> Option<i128> {

@@ -47,6 +47,12 @@ impl CallCoverage {
         }
     }
 
+    /// The share of a function's calls that were refused.
+    pub fn refused_percent(&self, machine: usize, function: &str) -> usize {
+        let tally = self.calls.get(&(machine, function.into()));
+        tally.map_or(0, |it| (100 * it.refused / (it.accepted + it.refused + 1)) as usize)
+    }
+
     fn rows<'a>(&'a self, blueprint: &'a Blueprint) -> Vec<CoverageRow<'a>> {
         let mut rows = Vec::new();
         for (position, machine) in blueprint.machines.iter().enumerate() {

@@ -2,6 +2,8 @@
 //!
 //! It makes many short runs from new machines, which keep invariants cheap and scripts short. Each run
 //! has its own mix of functions, delays and faults, so that some go deep into one part of the application.
+//! Its pace changes from time to time: evenly mixed steps would rarely bring many calls before one deadline,
+//! or many retries of one request.
 
 use std::collections::BTreeMap;
 
@@ -30,6 +32,16 @@ const WAITS_MS: [u64; 8] = [1, 1_000, 1_000, 10_000, 60_000, 3_600_000, 86_400_0
 /// A wait rarely passes more occurrences of a schedule than this, since each takes a step.
 const BACKLOG_MAX: usize = 30;
 const WEIGHTS: [usize; 3] = [1, 3, 9];
+const PHASE_STEPS: [usize; 3] = [5, 10, 20];
+
+#[derive(Clone, Copy, PartialEq)]
+enum RunPace {
+    /// Calls follow each other while the clock stands still.
+    Busy,
+    Mixed,
+    /// Time passes, with few calls.
+    Quiet,
+}
 
 /// Takes at least `steps` steps, unless a run fails. Returns that run.
 pub fn run(blueprint: &Blueprint, seed: u64, steps: usize) -> Result<(CallCoverage, Option<Story>)> {
@@ -79,6 +91,13 @@ struct Explorer<'a> {
     /// One webhook in this many goes wrong. Messages do so less often.
     fault_one_in: usize,
     has_outage: bool,
+    /// Whether a command has been accepted.
+    has_data: bool,
+    pace: RunPace,
+    /// The steps until the pace changes.
+    phase_steps: usize,
+    /// Each function's refusals since the last accepted command.
+    refusals: BTreeMap<(usize, &'a str), usize>,
 }
 
 impl<'a> Explorer<'a> {
@@ -88,6 +107,9 @@ impl<'a> Explorer<'a> {
             [8, 6, 1].map(|it| it * pick(&mut random, &WEIGHTS));
         let fault_one_in = *pick(&mut random, &[2, 3, 10]);
         Explorer {
+            pace: *pick(&mut random, &[RunPace::Busy, RunPace::Busy, RunPace::Mixed]),
+            phase_steps: *pick(&mut random, &PHASE_STEPS),
+            refusals: BTreeMap::new(),
             world,
             random,
             function_weights: BTreeMap::new(),
@@ -96,14 +118,26 @@ impl<'a> Explorer<'a> {
             clock_weight,
             fault_one_in,
             has_outage: false,
+            has_data: false,
         }
     }
 
     fn step(&mut self, chooser: &mut ArgumentChooser, is_closing: bool) -> Result<()> {
-        const CALL_WEIGHT: usize = 50;
+        if self.phase_steps == 0 {
+            let others =
+                [RunPace::Busy, RunPace::Mixed, RunPace::Quiet].into_iter().filter(|it| *it != self.pace);
+            self.pace = *pick(&mut self.random, &Vec::from_iter(others));
+            self.phase_steps = *pick(&mut self.random, &PHASE_STEPS);
+        }
+        self.phase_steps -= 1;
+        let (call_weight, clock_weight) = match self.pace {
+            _ if is_closing => (0, self.clock_weight),
+            RunPace::Busy => (50, 0),
+            RunPace::Mixed => (30, self.clock_weight),
+            RunPace::Quiet => (2, 2 * self.clock_weight),
+        };
         // `None` stands for a call.
-        let mut options = vec![(None, if is_closing { 0 } else { CALL_WEIGHT })];
-        options.push((Some(self.later()), self.clock_weight));
+        let mut options = vec![(None, call_weight), (Some(self.later()), clock_weight)];
         options.extend(self.due_timer().map(|action| (Some(action), self.timer_weight)));
         options.extend(self.world.next_occurrence(self.world.now_ms).map(|it| (Some(it), self.timer_weight)));
         options.extend(self.delivery().map(|action| (Some(action), self.delivery_weight)));
@@ -127,7 +161,19 @@ impl<'a> Explorer<'a> {
                     };
                     usize::from(has_callers) * factor * pick(&mut self.random, &WEIGHTS)
                 });
-                options.push(((position, kind, function), *weight));
+                // Once the state has data, commands with preconditions get more attempts, until it keeps
+                // refusing them.
+                let difficulty = match kind {
+                    FunctionKind::Command if self.has_data => {
+                        self.world.coverage.refused_percent(position, &function.name).min(50)
+                    }
+                    _ => 0,
+                };
+                let refusals = self.refusals.get(&(position, &function.name)).unwrap_or(&0);
+                options.push((
+                    (position, kind, function),
+                    (*weight * (5 + difficulty)).div_ceil(1 + refusals.pow(2)),
+                ));
             }
         }
         let Some((machine, kind, function)) = weighted(&mut self.random, options) else {
@@ -139,6 +185,12 @@ impl<'a> Explorer<'a> {
         let call = ScriptCall { user, machine, function: function.name.clone(), arguments };
         self.world.add(StepAction::Call(call.clone()))?;
         chooser.learn(&self.world, kind, function, &call);
+        if !self.world.story.answers.contains_key(&self.world.label) {
+            *self.refusals.entry((machine, &function.name)).or_default() += 1;
+        } else if kind == FunctionKind::Command && !self.world.blueprint.is_stand_in(machine) {
+            self.refusals.clear();
+            self.has_data = true;
+        }
         Ok(())
     }
 

@@ -23,12 +23,15 @@ pub fn run(blueprint: &Blueprint, story: Story) -> Result<Story> {
         let length = shrinker.best.steps.len();
         shrinker.inline_answers()?;
         shrinker.simplify_steps()?;
-        shrinker.simplify_values()?;
+        shrinker.simplify_values(false)?;
         shrinker.delete_steps()?;
         if shrinker.best.steps.len() == length {
             break;
         }
     }
+    // Last, because a literal id changes its meaning when an earlier step is deleted.
+    shrinker.simplify_values(true)?;
+    shrinker.delete_steps()?;
     renumber(&mut shrinker.best.steps);
     Ok(shrinker.best)
 }
@@ -125,12 +128,14 @@ impl Shrinker<'_> {
         Ok(())
     }
 
-    /// Replaces each value, in all steps at once, with the first simpler one that keeps the finding.
-    fn simplify_values(&mut self) -> Result<()> {
+    /// Replaces each literal or each reference, in all steps at once, with the first simpler value that keeps
+    /// the finding.
+    fn simplify_values(&mut self, of_references: bool) -> Result<()> {
         let mut values = Vec::new();
         visit_all(&mut self.best.steps, &mut |value| {
             values.extend((!values.contains(value)).then(|| value.clone()))
         });
+        values.retain(|value| reference(value).is_some() == of_references);
         for old in values {
             let Some(resolved) = self.best.resolve(&old) else { continue };
             let simpler = match (&resolved, integer_of(&resolved)) {
