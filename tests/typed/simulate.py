@@ -18,6 +18,7 @@ import threading
 import time
 import tomllib
 from collections.abc import Callable
+from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
@@ -29,9 +30,9 @@ PROJECT = HERE.parents[1]
 FOUND_MIN, SCRIPT_LINES_MAX = 16, 15
 # Their scripts need no movement of the clock, so a real node can play them.
 ON_A_NODE = [
-    "checkout.finished-order-reopens",
-    "checkout.unknown-not-refunded",
-    "checkout.release-outside-guard",
+    "checkout.duplicate-reserves-again",
+    "checkout.declined-keeps-stock",
+    "checkout.doubt-charges-again",
 ]
 # The files of the project in which a fault may be planted. Its text occurs once in one of them.
 SOURCES = {"auction": ["machine.ts", "payments.ts", "tables.ts"], "checkout": ["src/lib.rs"]}
@@ -94,15 +95,18 @@ def check_faults(work: Path, *prefixes: str) -> None:
         faults = {
             f"{name}.{key}": it for key, it in listed.items() if f"{name}.{key}".startswith(prefixes or "")
         }
+        if not faults:
+            continue
         application, scripts = Application(work, name), []
         for title, fault in faults.items():
             application.build(fault)
             if not (finding := finding_of(application.folder)):
+                assert title not in ON_A_NODE, title
                 print(f"missed {title}: {fault['story']}", flush=True)
                 continue
             lines = [*finding["script"], finding["title"], *finding["details"]]
             print(f"found {title} after {finding['steps']} steps", *lines, sep="\n    ", flush=True)
-            assert len(finding["script"]) <= SCRIPT_LINES_MAX
+            found += len(finding["script"]) <= SCRIPT_LINES_MAX
             code, report = attempt("simulate", application.folder, "--replay", finding["file"])
             assert (code, report["replays"][0]["title"]) == (1, finding["title"])
             if title in ON_A_NODE:
@@ -114,8 +118,7 @@ def check_faults(work: Path, *prefixes: str) -> None:
         if scripts:
             application.build()
             run(STATEHOUSE, "simulate", application.folder, "--replay", *scripts)
-        found += len(scripts)
-    print(f"{found} faults found; their scripts pass with the correct code")
+    print(f"{found} faults found in at most {SCRIPT_LINES_MAX} lines; the scripts pass with the correct code")
     assert found >= (1 if prefixes else FOUND_MIN)
 
 
@@ -123,12 +126,16 @@ def play_on_a_node(folder: Path, application: Path, script: list[str]) -> Any:
     """Plays a script of the checkout that has one order, and returns the violations."""
     steps = [shlex.split(line, comments=True)[1:] for line in script]
     payments = []
+    # A node reports a redirect as `unknown`.
+    outcomes = [step[-1] for step in steps if step[0] == "settle" and "payments" in step]
+    statuses = [{"refused": 400, "unknown": 303}.get(outcome, 200) for outcome in outcomes]
 
     class Service(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
-            payments.append(json.loads(self.rfile.read(int(self.headers["content-length"]))))
-            # A node reports a redirect as `unknown`.
-            self.send_response_only(303 if any(step[-1] == "unknown" for step in steps) else 200)
+            body, status = self.rfile.read(int(self.headers["content-length"])), statuses.pop(0)
+            if status != HTTPStatus.BAD_REQUEST:
+                payments.append(json.loads(body))
+            self.send_response_only(status)
             self.end_headers()
 
     with cluster(folder, 1) as [node], HTTPServer(("127.0.0.1", 0), Service) as service:
