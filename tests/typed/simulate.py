@@ -215,6 +215,17 @@ def check_deployments(work: Path) -> None:
         deploy("old", "--accept-data-loss", 1, "is violated after the recent commands")
 
 
+def check_former_faults(work: Path) -> None:
+    """The module `new` mends a violation of `old`, and `refuse` never succeeds."""
+    functions = re.findall(r"const (\w+) = (?:command|query)", (HERE / "simulation/machine.js").read_text())
+    for used, has_data in [(["issue", "redeem"], True), (["refuse"], False)]:
+        excluded = [f"m {name}" for name in functions if name not in used]
+        machine = '[machines.m]\nmodule = "new.wasm"\ninvariants = ["audit"]\n'
+        (work / "statehouse.toml").write_text(f"{machine}[simulate]\nexclude = {excluded}\n")
+        _, report = attempt("simulate", work, "--from", work / "old.wasm", "--steps", 500)
+        assert not report["finding"] and ("accepted no command" not in str(report)) == has_data, report
+
+
 def check_kinds(work: Path) -> None:
     run(STATEHOUSE, "module", "new", "m", "--typed", "--lang", "js", cwd=work)
     assert "invariant" in run(STATEHOUSE, "simulate", work / "m", "--steps", 300)
@@ -256,6 +267,7 @@ def check_kinds(work: Path) -> None:
     expect("shop:ship", shop + hook, 3, "2 deliver shop to bank from 1.2", "`m report` crashes")
     spin_line = source[: source.index("const spin")].count("\n") + 1
     expect("spin", "", 1, "runs out of fuel", f"machine.js:{spin_line}")
+    check_former_faults(work)
     expect("start", "", 3, "`m marks` has rows that cannot be converted", upgrades=True)
 
 

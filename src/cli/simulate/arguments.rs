@@ -68,6 +68,8 @@ pub struct ArgumentChooser<'a> {
     has_extremes: bool,
     /// The arguments of each function's last call that was accepted, or refused with a hint such as a limit.
     promising: BTreeMap<(usize, String), Value>,
+    /// The accepted commands of this run.
+    pub accepted: Vec<ScriptCall>,
     /// The accepted calls and all calls, of all runs.
     results: BTreeMap<OriginKey, (usize, usize)>,
     /// The origins in the last call, and the step from which it last took a value.
@@ -99,6 +101,7 @@ impl<'a> ArgumentChooser<'a> {
             known,
             has_extremes: false,
             promising: BTreeMap::new(),
+            accepted: Vec::new(),
             results,
             chosen,
             related: None,
@@ -108,6 +111,7 @@ impl<'a> ArgumentChooser<'a> {
     pub fn begin_run(&mut self) {
         self.known.clear();
         self.promising.clear();
+        self.accepted.clear();
         self.has_extremes = self.random.one_in(2);
     }
 
@@ -119,6 +123,13 @@ impl<'a> ArgumentChooser<'a> {
         now_ms: u64,
     ) -> Vec<(String, Value)> {
         (self.chosen, self.related) = (Vec::new(), None);
+        // An exact repetition competes for the same thing, perhaps as another user or after a deadline.
+        let accepted = Vec::from_iter(
+            self.accepted.iter().filter(|it| it.machine == machine && it.function == function.name),
+        );
+        if !accepted.is_empty() && function.parameters.len() > 1 && self.random.one_in(5) {
+            return pick(&mut self.random, &accepted).arguments.clone();
+        }
         let examples =
             self.blueprint.machines[machine].examples.iter().filter(|(own, _)| own.name == function.name);
         let mut arguments = match weighted(&mut self.random, examples.map(|(_, it)| (it, 1)).collect()) {
@@ -266,6 +277,7 @@ impl<'a> ArgumentChooser<'a> {
         let mut add_plain =
             |name: &str, ty: &Type, value: &mut Value, _: &str| add(name, ty, value.take(), false);
         if is_command && answer.is_some() {
+            self.accepted.push(call.clone());
             walk_fields(
                 &function.parameters,
                 &mut Value::from_iter(call.arguments.clone()),

@@ -22,6 +22,8 @@ pub struct CallCoverage {
     calls: BTreeMap<(usize, String), FunctionTally>,
     /// The positions of the invariants that have run after a step.
     pub checked: BTreeSet<usize>,
+    /// The machines whose former module has accepted an input.
+    pub changed_before_upgrade: BTreeSet<usize>,
     /// The stand-ins that have received something.
     pub reached: BTreeSet<String>,
     /// The reasons why messages or webhooks could never arrive.
@@ -91,6 +93,17 @@ impl CallCoverage {
                 None => format!("`{machine} {function}` never ran"),
             });
         }
+        for (position, machine) in blueprint.machines.iter().enumerate() {
+            let is_called = rows
+                .iter()
+                .any(|row| row.machine == machine.name && row.kind == "command" && !row.is_excluded);
+            if is_called && machine.former.is_some() && !self.changed_before_upgrade.contains(&position) {
+                gaps.push(format!(
+                    "the earlier version of {} accepted no command before its upgrade",
+                    machine.name
+                ));
+            }
+        }
         for (position, spec) in blueprint.application.invariants.iter().enumerate() {
             let name = format!("`{} {}`", blueprint.machines[spec.machine].name, spec.query);
             if !self.checked.contains(&position) {
@@ -100,7 +113,11 @@ impl CallCoverage {
                 if let ArgumentSource::Received(target) = source
                     && !self.reached.contains(target)
                 {
-                    gaps.push(format!("{name} checks the destination {target}, which received nothing"));
+                    let others = Vec::from_iter(self.reached.iter().map(String::as_str)).join(", ");
+                    let others = if others.is_empty() { others } else { format!("; unlike {others}") };
+                    gaps.push(format!(
+                        "{name} checks the destination {target}, which received nothing{others}"
+                    ));
                 }
             }
         }

@@ -26,6 +26,8 @@ const LONG_RUN_STEPS: usize = 400;
 /// Every so many runs, requests arrive but all responses and events are lost until the end. Independent
 /// faults would hardly ever reach an application's third attempt.
 const OUTAGE_EVERY: usize = 4;
+/// In as many other runs, half of the messages and requests arrive, but their outcomes wait until the end.
+const SLOW_RUN: usize = 2;
 /// A run ends with up to this many steps without calls, in which later timers fire.
 const CLOSING_STEPS_MAX: usize = 10;
 const WAITS_MS: [u64; 8] = [1, 1_000, 1_000, 10_000, 60_000, 3_600_000, 86_400_000, 40 * 86_400_000];
@@ -56,6 +58,7 @@ pub fn run(blueprint: &Blueprint, seed: u64, steps: usize) -> Result<(CallCovera
         chooser.begin_run();
         let mut explorer = Explorer::new(SimulatedWorld::create(blueprint, &mut coverage)?, random.number());
         explorer.has_outage = runs.is_multiple_of(OUTAGE_EVERY);
+        explorer.has_slow_replies = runs % OUTAGE_EVERY == SLOW_RUN;
         for position in 0..length + CLOSING_STEPS_MAX {
             let is_closing = position >= length;
             let is_over = is_closing && explorer.world.machines.iter().all(|it| it.waiting.is_empty());
@@ -71,6 +74,12 @@ pub fn run(blueprint: &Blueprint, seed: u64, steps: usize) -> Result<(CallCovera
                 None => explorer.step(&mut chooser, is_closing)?,
             }
             meter.show(format!("simulated {} of {steps} steps", explorer.world.coverage.steps.min(steps)));
+        }
+        // Deadlines have passed, so other calls can take the things that late replies still expect.
+        for call in chooser.accepted.iter().take(CLOSING_STEPS_MAX) {
+            if explorer.has_slow_replies && explorer.world.story.finding.is_none() {
+                explorer.world.add(StepAction::Call(call.clone()))?;
+            }
         }
         let story = explorer.world.finish()?;
         if story.finding.is_some() {
@@ -91,8 +100,10 @@ struct Explorer<'a> {
     /// One webhook in this many goes wrong. Messages do so less often.
     fault_one_in: usize,
     has_outage: bool,
-    /// Whether a command has been accepted.
-    has_data: bool,
+    has_slow_replies: bool,
+    /// The user of the last accepted command, who may be the only one with access to its row.
+    last_user: Option<usize>,
+
     pace: RunPace,
     /// The steps until the pace changes.
     phase_steps: usize,
@@ -118,7 +129,8 @@ impl<'a> Explorer<'a> {
             clock_weight,
             fault_one_in,
             has_outage: false,
-            has_data: false,
+            has_slow_replies: false,
+            last_user: None,
         }
     }
 
@@ -161,13 +173,12 @@ impl<'a> Explorer<'a> {
                     };
                     usize::from(has_callers) * factor * pick(&mut self.random, &WEIGHTS)
                 });
-                // Once the state has data, commands with preconditions get more attempts, until it keeps
+                // Once the state has data, functions with preconditions get more attempts, until it keeps
                 // refusing them.
-                let difficulty = match kind {
-                    FunctionKind::Command if self.has_data => {
-                        self.world.coverage.refused_percent(position, &function.name).min(50)
-                    }
-                    _ => 0,
+                let difficulty = match self.world.coverage.refused_percent(position, &function.name) {
+                    _ if self.last_user.is_none() => 0,
+                    percent if kind == FunctionKind::Command => percent.min(50),
+                    percent => percent.saturating_sub(60),
                 };
                 let refusals = self.refusals.get(&(position, &function.name)).unwrap_or(&0);
                 options.push((
@@ -180,7 +191,9 @@ impl<'a> Explorer<'a> {
             let action = self.later();
             return self.world.add(action);
         };
-        let user = *pick(&mut self.random, &self.world.blueprint.callers(machine, kind, &function.name));
+        let callers = self.world.blueprint.callers(machine, kind, &function.name);
+        let same = self.last_user.filter(|user| callers.contains(user) && self.random.one_in(4));
+        let user = same.unwrap_or_else(|| *pick(&mut self.random, &callers));
         let arguments = chooser.choose(user, machine, function, self.world.now_ms);
         let call = ScriptCall { user, machine, function: function.name.clone(), arguments };
         self.world.add(StepAction::Call(call.clone()))?;
@@ -189,7 +202,7 @@ impl<'a> Explorer<'a> {
             *self.refusals.entry((machine, &function.name)).or_default() += 1;
         } else if kind == FunctionKind::Command && !self.world.blueprint.is_stand_in(machine) {
             self.refusals.clear();
-            self.has_data = true;
+            self.last_user = Some(user);
         }
         Ok(())
     }
@@ -230,6 +243,11 @@ impl<'a> Explorer<'a> {
                 true => StepAction::Deliver(sent.name.clone()),
                 false => StepAction::Settle(sent.name.clone(), Settlement::Unknown),
             });
+        }
+        if self.has_slow_replies && sent.name.cause.is_multiple_of(2) {
+            let may_arrive =
+                sent.attempts == 0 && self.world.may_arrive(sent) && self.world.hook_of(sent).is_none();
+            return may_arrive.then(|| StepAction::Deliver(sent.name.clone()));
         }
         if is_delivery || self.world.hook_of(sent).is_some() {
             return Some(StepAction::Deliver(sent.name.clone()));

@@ -71,6 +71,23 @@ impl SimulatedWorld<'_> {
         Ok(())
     }
 
+    /// Ends this run's checks of the invariants that a machine's former module reports as violated itself.
+    pub fn excuse_former_violations(&mut self, machine: usize) -> Result<()> {
+        let (interface, is_idle) = (self.machines[machine].module.interface(), self.unfinished().is_none());
+        for (position, spec) in self.blueprint.application.invariants.iter().enumerate() {
+            if spec.machine == machine
+                && (is_idle || !spec.needs_idle)
+                && let Ok(query) = spec.check(interface)
+                && let Ok(request) = query.encode_arguments(b"{}")
+                && let Some(answer) = self.answer(machine, &spec.query, &request)?
+                && violations(&answer).is_ok_and(|found| !found.is_empty())
+            {
+                self.checked[position] = Some(u64::MAX);
+            }
+        }
+        Ok(())
+    }
+
     /// A number that rises whenever an invariant's answer may change. `None` while it awaits an upgrade.
     fn changes_of(&self, spec: &InvariantSpec, invariant: &Invariant) -> Option<u64> {
         let of_machine = |at: usize| (!self.machines[at].is_former).then_some(self.machines[at].changes);

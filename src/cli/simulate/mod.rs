@@ -134,6 +134,11 @@ impl Simulate {
                     format!("{name} is inconclusive: the application never became idle for its invariants")
                 }
             });
+            let steps = story.steps.iter().zip(&story.comments);
+            let refused = steps.filter(|(_, comment)| story.has_passed() && comment.starts_with("refused"));
+            texts.extend(refused.map(|(step, why)| {
+                format!("  step {} is {:.200}", step.label, output::printable(why.as_bytes()))
+            }));
             texts.extend(story.skipped.iter().map(|label| format!("  step {label} can no longer happen")));
         }
         let printed = global.print(json!({ "passed": has_passed, "replays": reports }), texts.join("\n"));

@@ -285,10 +285,12 @@ impl<'a> SimulatedWorld<'a> {
 
     fn upgrade(&mut self, position: usize) -> Result<Option<String>> {
         let (planned, user) = (&self.blueprint.machines[position], self.blueprint.deployer());
-        let machine = &mut self.machines[position];
-        let Some((_, argument)) = planned.former.as_ref().filter(|_| machine.is_former) else {
+        let Some((_, argument)) = planned.former.as_ref().filter(|_| self.machines[position].is_former)
+        else {
             return Ok(None);
         };
+        self.excuse_former_violations(position)?;
+        let machine = &mut self.machines[position];
         machine.host.set_user(user);
         let done = machine.host.upgrade(&planned.module.trial, argument.clone())?;
         (machine.module, machine.is_former) = (&planned.module, false);
@@ -334,6 +336,9 @@ impl<'a> SimulatedWorld<'a> {
         if done.is_ok() {
             self.machines[machine].changes += 1;
             self.read_outbox(machine)?;
+            if self.machines[machine].is_former {
+                self.coverage.changed_before_upgrade.insert(machine);
+            }
         }
         Ok(())
     }

@@ -82,3 +82,8 @@ export const ship = command({}, (_, { postRaw }) => {
 export const spin = command({}, () => {
   for (;;);
 });
+
+const Failure = t.enum("failure", ["never"]);
+export const refuse = command({ throws: Failure }, () => {
+  throw Failure.refusal("never");
+});
