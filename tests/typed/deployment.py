@@ -40,6 +40,8 @@ def check_out(folder: Path) -> Path:
         (folder / "web/dist" / name).write_text("first")
     (folder / "keys.json").write_text(json.dumps({"keys": [KEY]}))
     edit(folder / "statehouse.toml", "[issuers.login]", LEDGER + '[issuers.login]\nkeys = { file = "keys.json" }')
+    for binding in ["[hooks.payment-events]", "[schedules.reconcile]"]:
+        edit(folder / "statehouse.toml", binding, f'{binding}\nmachine = "auction"')
     run(STATEHOUSE, "module", "update", folder)
     return folder
 
