@@ -75,5 +75,4 @@ def check(folder: Path, component: Path) -> None:
         check_room(node)
         for source in ("time", "index", "revision", "clock", "elapsed", "random"):
             check_volatile(node, source)
-        if "typescript" in component.name:
-            check_side_effects(node)
+        check_side_effects(node)

@@ -152,3 +152,22 @@ impl WorkAccount {
         UserLoad { user, commands, queries, live, timers, memory_bytes }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::GroupId;
+    use crate::node::work::WorkAccounts;
+    use crate::time::Clock;
+
+    #[tokio::test]
+    async fn a_heavy_account_gives_way_however_long_a_light_command_has_waited() {
+        let accounts = WorkAccounts::new(Clock::start());
+        let [heavy, light] = ["heavy", "light"].map(|name| accounts.named(name));
+        heavy.charge(WorkKind::Command, 1_000_000 * HEAVY_NS);
+        let turn = light.command_turn(GroupId(1), None, 0).await.unwrap();
+        assert!(heavy.gives_way());
+        drop(turn);
+        assert!(!heavy.gives_way());
+    }
+}

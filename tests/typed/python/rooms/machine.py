@@ -42,6 +42,33 @@ def private(ctx: Context, room: U32, limit: U32) -> list[str]:
     return [text for (of_room, _), text in messages.items() if of_room == room][::-1][:limit]
 
 
+checks: list[bool] = []
+
+
+@access_check
+def counted() -> bool:
+    checks.append(True)
+    return True
+
+
+@access_check
+def narrowed(rooms: list[int]) -> bool:
+    if (9, "") in members:
+        rooms.append(9)
+    return True
+
+
+@query
+def impure() -> bool:
+    return counted() and bool(checks)
+
+
+@query
+def filtered() -> bool:
+    rooms: list[int] = []
+    return narrowed(rooms) and bool(rooms)
+
+
 @query
 def volatile(ctx: Context, source: str) -> float:
     if source in ("time", "index", "revision"):

@@ -25,6 +25,13 @@ var (
 		joined, ok := members.Get(view, user)
 		return ok && joined == room
 	})
+
+	checks   int
+	counted  = guest.AccessCheck(func(_ *guest.View, step int) bool { checks += step; return true })
+	narrowed = guest.AccessCheck(func(view *guest.View, room *uint32) bool {
+		*room, _ = members.Get(view, "")
+		return true
+	})
 )
 
 func init() {
@@ -34,6 +41,11 @@ func init() {
 	guest.Command("join(room, user)", func(ctx *guest.Context, room uint32, user string) { members.Set(ctx, user, room) }, "")
 	guest.Command("leave(room, user)", func(ctx *guest.Context, _ uint32, user string) { members.Delete(ctx, user) }, "")
 	guest.Query("private(room, limit)", private, "")
+	guest.Query("impure()", func(view *guest.View) bool { return counted(view, 1) && checks > 0 }, "")
+	guest.Query("filtered()", func(view *guest.View) bool {
+		var room uint32
+		return narrowed(view, &room) && room == 9
+	}, "")
 	guest.Query("volatile(source)", volatile, "")
 }
 
