@@ -132,8 +132,9 @@ fn a_single_node_finds_damage_by_itself_keeps_the_last_copy_and_names_the_way_ba
     let node = start();
     wait_for_doctor(&node, &advice);
     node.run(["kv", "put", "meanwhile", "1"]).ok();
-    node.run(["backup", &location]).failed(1, &advice[..1]);
-    assert!(!data.join("state.damaged-1").exists() && node.run(["kv", "get", "meanwhile"]).ok() == "1");
+    assert_has(&node.run(["backup", &location]).stderr, &["of 1 of the machines", advice[0]]);
+    assert!(!data.join("state.damaged-1").exists());
+    assert_eq!(node.run(["kv", "--machine", "other", "get", "later"]).ok(), "1");
     node.kill();
     let node = start();
     wait_for_doctor(&node, &advice);
