@@ -1,21 +1,22 @@
 //! A diverged replica is detected and halts. It refuses queries, also after a restart, and serves again once
-//! it has the leader's state.
+//! it has the leader's state. A leader that has diverged halts instead of its followers.
 
 use std::path::Path;
 
+use statehouse::error::Error;
 use statehouse::id::{GroupId, Index};
-use statehouse::machine::batch::AppliedState;
-use statehouse::machine::view::{Table, View};
+use statehouse::machine::view::Table;
 use statehouse::node::Node;
 use statehouse::node::types::{Consistency, Verified};
-use statehouse::storage::state::{StateDb, StateSizes};
 
 use super::three_with_kv;
+use crate::harness::damage::{change_state, damage_hash};
 use crate::harness::in_process::{Cluster, get, put};
+use crate::harness::wait::SOON;
 
 /// Changes the value of the key `a` from "1" to "9" in the state of a stopped node.
 pub fn damage_value(directory: &Path, group: GroupId) {
-    change(directory, group, |view, _| {
+    change_state(directory, group, |view, _| {
         let row = b"ca".to_vec();
         let mut value = view.get(Table::Store, &row).unwrap().expect("the key exists");
         // In the guest's row the value is field 5, of one byte.
@@ -23,24 +24,6 @@ pub fn damage_value(directory: &Path, group: GroupId) {
         value[at + 2] = b'9';
         vec![(Table::Store, row, Some(value))]
     });
-}
-
-/// Changes the state hash, as a wrong computation would.
-pub fn damage_hash(directory: &Path, group: GroupId) {
-    change(directory, group, |_, applied_state| {
-        applied_state.hash.0[0] ^= 1;
-        Vec::new()
-    });
-}
-
-type Row = (Table, Vec<u8>, Option<Vec<u8>>);
-
-fn change(directory: &Path, group: GroupId, how: impl Fn(&dyn View, &mut AppliedState) -> Vec<Row>) {
-    let (state, opened) = StateDb::open(&directory.join("state"), StateSizes::default()).unwrap();
-    let mut applied_state: AppliedState = opened.heads[&group];
-    let rows = how(&*state.view(group), &mut applied_state);
-    state.write(group, rows, &applied_state).unwrap();
-    state.flush().unwrap();
 }
 
 fn failure(verified: &Verified, node: &Node) -> Option<String> {
@@ -108,6 +91,72 @@ async fn a_replica_that_differs_is_found_and_answers_nothing_until_it_is_reseede
     cluster.start(victim).await;
     cluster.assert_lockstep("kv").await;
     cluster.shutdown().await;
+}
+
+/// Starts three nodes, whose leader has "9" for `a` and a wrong hash. Returns the number of that leader.
+async fn with_wrong_leader() -> (Cluster, usize) {
+    let (mut cluster, victim, group) = cluster_and_follower().await;
+    cluster.stop(victim).await;
+    damage_value(cluster.directory(victim), group);
+    damage_hash(cluster.directory(victim), group);
+    cluster.start(victim).await;
+    let (node, name) = (cluster.node(victim), format!("n{}", victim + 1));
+    let leads = async || node.transfer_leader(Some("kv"), &name).await.is_ok() && cluster.leads(victim, "kv");
+    SOON.until_async("the wrong replica leads", leads).await;
+    (cluster, victim)
+}
+
+/// Checks that only the former leader has halted, and that the advice of its health check repairs it.
+async fn assert_only_leader_halted(cluster: Cluster, victim: usize) {
+    assert_answers_nothing(cluster.node(victim)).await;
+    let other = cluster.node((victim + 1) % 3);
+    SOON.until_async("a command succeeds", async || other.apply("kv", put("c", "3")).await.is_ok()).await;
+    for number in (0..3).filter(|number| *number != victim) {
+        let value = get(cluster.node(number), "kv", "a", Consistency::Linearizable).await;
+        assert_eq!(value.as_deref(), Some("1"));
+    }
+    let check = cluster.node(victim).checks().into_iter().find(|check| check.name == "halted").unwrap();
+    assert!(check.fails && check.problem.contains("reseed"), "{check:?}");
+    let min_index = other.reseed_machine("kv", &format!("n{}", victim + 1)).await.unwrap();
+    let value = get(cluster.node(victim), "kv", "a", Consistency::Local { min_index }).await;
+    assert_eq!(value.as_deref(), Some("1"));
+    cluster.assert_lockstep("kv").await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_verification_halts_a_leader_that_differs_from_its_followers() {
+    let (cluster, victim) = with_wrong_leader().await;
+    let verified = cluster.node((victim + 1) % 3).verify_machine("kv").await.unwrap();
+    for number in 0..3 {
+        assert_eq!(failure(&verified, cluster.node(number)).is_some(), number == victim, "{verified:?}");
+    }
+    assert_only_leader_halted(cluster, victim).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_regular_check_halts_a_leader_that_differs_from_its_followers() {
+    let (cluster, victim) = with_wrong_leader().await;
+    // Large effects make a check due sooner.
+    let value = "x".repeat(100_000);
+    let has_halted = async || {
+        // The commands during the halt may fail.
+        let _ = cluster.node(victim).apply("kv", put("large", &value)).await;
+        cluster.nodes().any(|node| halted(node).is_some())
+    };
+    SOON.until_async("a replica halts", has_halted).await;
+    assert_only_leader_halted(cluster, victim).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reseed_does_not_copy_the_state_of_a_leader_that_differs() {
+    let (cluster, victim) = with_wrong_leader().await;
+    let target = (victim + 1) % 3;
+    match cluster.node(target).reseed_machine("kv", &format!("n{}", target + 1)).await {
+        // The target may have become the leader.
+        Ok(_) | Err(Error::FailedPrecondition(_)) => assert_only_leader_halted(cluster, victim).await,
+        Err(why) => panic!("{why}"),
+    }
 }
 
 async fn assert_answers_nothing(node: &Node) {

@@ -10,7 +10,8 @@ use statehouse::kv::messages::{RequestOp, TxnRequest};
 use statehouse::node::Node;
 use statehouse::node::types::Explanation;
 
-use super::divergence::{cluster_and_follower, damage_hash, damage_value, halted};
+use super::divergence::{cluster_and_follower, damage_value, halted};
+use crate::harness::damage::damage_hash;
 use crate::harness::in_process::{Cluster, put};
 
 /// Starts a cluster with a follower whose value of `a` is "9" instead of "1", and that has applied a batch

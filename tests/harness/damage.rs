@@ -4,6 +4,11 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use statehouse::id::GroupId;
+use statehouse::machine::batch::AppliedState;
+use statehouse::machine::view::{Table, View};
+use statehouse::storage::state::{StateDb, StateSizes};
+
 /// The files of a directory with this extension, the largest first.
 pub fn files_with(directory: &Path, extension: &str) -> Vec<PathBuf> {
     let paths = directory.read_dir().expect("a directory").flatten().map(|entry| entry.path());
@@ -18,4 +23,27 @@ pub fn flip_bit(path: &Path, percent: u64) {
     let (at, mut byte) = (file.metadata().expect("a file").len() * percent / 100, [0]);
     file.read_exact_at(&mut byte, at).expect("readable");
     file.write_all_at(&[byte[0] ^ 0x10], at).expect("writable");
+}
+
+/// Changes the state hash on a stopped node, as a wrong computation would.
+pub fn damage_hash(directory: &Path, group: GroupId) {
+    change_state(directory, group, |_, applied_state| {
+        applied_state.hash.0[0] ^= 1;
+        Vec::new()
+    });
+}
+
+type Row = (Table, Vec<u8>, Option<Vec<u8>>);
+
+/// Writes rows and the applied state of a machine on a stopped node.
+pub fn change_state(
+    directory: &Path,
+    group: GroupId,
+    how: impl Fn(&dyn View, &mut AppliedState) -> Vec<Row>,
+) {
+    let (state, opened) = StateDb::open(&directory.join("state"), StateSizes::default()).unwrap();
+    let mut applied_state: AppliedState = opened.heads[&group];
+    let rows = how(&*state.view(group), &mut applied_state);
+    state.write(group, rows, &applied_state).unwrap();
+    state.flush().unwrap();
 }

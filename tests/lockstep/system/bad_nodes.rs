@@ -6,12 +6,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rustix::process::Signal;
 use serde_json::Value;
+use statehouse::id::GroupId;
 
 use super::service::{KEYS, PULSE};
 use super::trial::Trial;
 use super::{MACHINES, NODES_MAX, System, WAIT};
 use crate::hardware::Disk;
-use crate::harness::damage::{files_with, flip_bit};
+use crate::harness::damage::{damage_hash, files_with, flip_bit};
 use crate::harness::process::{assert_has, page};
 use crate::links::Cut;
 
@@ -102,6 +103,28 @@ pub fn flip_bits(system: &mut System) {
             && !data.join("state.damaged-1").exists()
             && modules.iter().map(|it| fs::read(it).ok()).eq(intact.clone())
     });
+    trial.end();
+}
+
+/// The leader has computed another state than its followers, as with bad memory.
+pub fn diverge_leader(system: &mut System) {
+    let mut trial = Trial::begin(system);
+    let (node, name) = (trial.node, trial.name.clone());
+    let group = trial.system.operator.run(&format!("machine show {PULSE}"))["group"].as_u64();
+    trial.system.cluster.stop(node);
+    damage_hash(trial.system.cluster.data(node), GroupId(group.expect("a number")));
+    trial.system.cluster.begin(&[node]);
+    // On a slow computer, a regular check may find the difference first.
+    let transfer = format!("member transfer-leader --machine {PULSE} --to {name}");
+    trial.system.operator.run_unless(&transfer, &["lockstep"]);
+    let verify = format!("machine verify {PULSE} --quick");
+    WAIT.until("a replica halts", || trial.system.operator.attempt(&verify).text().contains("no longer in"));
+    let is_of_halt = |problem: &&Value| problem["check"] == "halted";
+    trial.consult("only that node has halted", |problems| {
+        problems.iter().filter(is_of_halt).map(|problem| &problem["node"]).eq([&name])
+    });
+    trial.expect("halted", "`statehouse machine reseed`");
+    trial.system.operator.run(&format!("machine reseed {PULSE} --node {name}"));
     trial.end();
 }
 

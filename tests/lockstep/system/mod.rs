@@ -72,6 +72,7 @@ const STEPS: &[Step] = &[
     ("bad node: all disks slow", bad_nodes::slow_all_disks),
     ("bad node: I/O errors", bad_nodes::fail_syncs),
     ("bad node: flipped bits", bad_nodes::flip_bits),
+    ("bad node: wrong state", bad_nodes::diverge_leader),
     ("bad node: stale copy", bad_nodes::start_stale_copy),
     ("bad node: wrong clock", bad_nodes::wrong_clock),
     ("bad node: all clocks step", bad_nodes::step_all_clocks),

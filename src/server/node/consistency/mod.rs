@@ -3,12 +3,14 @@
 //!
 //! # Layout
 //! - `verify`: compares the replicas of a machine on demand
+//! - `vote`: halts a leader that differs from its majority
 //! - `explain`: finds where a halted replica diverged
 //! - `reseed`: rebuilds it from the leader's state
 
 mod explain;
 mod reseed;
 mod verify;
+mod vote;
 
 use std::sync::Arc;
 

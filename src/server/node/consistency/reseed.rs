@@ -40,6 +40,8 @@ impl ConsistencyChecker {
                  a backup, or delete the machine"
             )));
         }
+        // The target votes only while it runs, and a leader that has diverged must not replace its state.
+        self.beacon_of_leader(&record).await?;
         if target == self.id {
             return self.reseed_here(record.group()).await;
         }

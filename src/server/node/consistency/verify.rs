@@ -4,17 +4,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::ConsistencyChecker;
+use crate::catalog::MachineRecord;
 use crate::error::Error;
 use crate::id::{GroupId, Index, NodeId, StateHash};
 use crate::messages::{Verified, VerifiedReplica};
 use crate::node::modules::Quorum;
-use crate::node::replica::consistency_check;
+use crate::node::replica::consistency_check::HashAt;
 use crate::node::replica::machine::NotOpen;
 use crate::node::rpc::{AppliedHash, LogPosition, RpcMethod, RpcResult};
 use crate::time::Clock;
 
 /// Pause between two checks whether a replica has applied the index.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Pause before a halted leader's successor is asked.
+const SUCCESSOR_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a replica waits for a decision in the log before it asks the leader for a hash check, and again.
 const DECISION_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,13 +36,7 @@ impl ConsistencyChecker {
             Err(Error::Invalid(_)) => {}
             waited => waited?,
         }
-        let leader = self.router.leader_node(group).await?;
-        let index = if leader == self.id {
-            self.beacon_here(group).await?
-        } else {
-            let asked = self.router.ask(leader, RpcMethod::Beacon(group.0), ANSWER_TIMEOUT).await?;
-            asked.applied()?.index
-        };
+        let index = self.beacon_of_leader(&record).await?;
         let standings =
             record.replicas.iter().map(|replica| self.applied_hash_of(replica.node(), group, index));
         let standings = futures_util::future::join_all(standings).await;
@@ -49,15 +47,42 @@ impl ConsistencyChecker {
         Ok(Verified { index, replicas: replicas.collect() })
     }
 
+    /// Has a machine's leader write its hash to the log. If that leader is outvoted, its successor does so.
+    pub(super) async fn beacon_of_leader(&self, record: &MachineRecord) -> Result<Index, Error> {
+        let (group, clock) = (record.group(), Clock::start());
+        loop {
+            let leader = self.router.leader_node(group).await?;
+            let written = match leader == self.id {
+                true => self.beacon_here(group).await,
+                false => {
+                    let asked = self.router.ask(leader, RpcMethod::Beacon(group.0), ANSWER_TIMEOUT).await;
+                    asked.and_then(|answer| Ok(answer.applied()?.index))
+                }
+            };
+            let may_wait =
+                record.replicas.len() > 2 && clock.elapsed_ns() < self.config.leader_wait_ms * 1_000_000;
+            if written.is_ok() || !may_wait || !self.has_halted(leader, group).await {
+                return written;
+            }
+            tokio::time::sleep(SUCCESSOR_INTERVAL).await;
+        }
+    }
+
+    async fn has_halted(&self, node: NodeId, group: GroupId) -> bool {
+        matches!(self.applied_hash_of(node, group, Index(0)).await, Err(Error::FailedPrecondition(_)))
+    }
+
     /// Writes this replica's hash to the log of a group that it leads, and waits until it has applied the
-    /// entry.
+    /// entry. Halts instead if a majority has another hash.
     pub async fn beacon_here(&self, group: GroupId) -> Result<Index, Error> {
         let applied_state = self.registry.serving(group)?.read_state().applied;
         // With damaged code, this hash would halt the healthy replicas.
         if let Some(module) = applied_state.module {
             self.modules.check_code(module).await?;
         }
-        Ok(self.router.propose_here(group, &consistency_check::beacon(&applied_state)).await?.applied.index)
+        let own = HashAt::of(&applied_state);
+        self.vote_on(group, own).await?;
+        Ok(self.router.propose_here(group, &own.beacon()).await?.applied.index)
     }
 
     /// Has the group's leader write its hash to the log until this replica has applied the batch at `index`.

@@ -23,6 +23,9 @@ pub(in crate::node) async fn run(parts: Arc<NodeParts>, mut queue: mpsc::Unbound
             BackgroundTask::Seed(wanted, waiter) => {
                 lifecycle.spawn(snapshot_transfers.clone().send_seed(wanted, waiter));
             }
+            BackgroundTask::CheckHash(group, own) => {
+                lifecycle.spawn(consistency.clone().check_hash(group, own));
+            }
             BackgroundTask::Explain(group) => {
                 lifecycle.spawn(consistency.clone().explain_halt(group));
             }

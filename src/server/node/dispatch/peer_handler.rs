@@ -204,6 +204,9 @@ impl NodeParts {
             RpcMethod::GetHash(LogPosition { group, index }) => Ok(RpcResult::Standing(
                 self.consistency.applied_hash_here(GroupId(group), Index(index)).await?,
             )),
+            RpcMethod::VoteOnHash(LogPosition { group, index }) => {
+                self.consistency.vote_here(GroupId(group), Index(index)).await.map(RpcResult::Standing)
+            }
             RpcMethod::Report(()) => Ok(RpcResult::Report(self.reports.survey_report().await)),
             RpcMethod::ReplicaLog(group) => {
                 Ok(RpcResult::ReplicaLog(self.reports.replica_log(GroupId(group)).await?))

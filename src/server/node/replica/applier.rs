@@ -43,7 +43,7 @@ use crate::machine::versions;
 use crate::machine::view::{Table, View};
 use crate::node::replica::background_tasks::BackgroundTask;
 use crate::node::replica::consistency_check::{
-    self, BatchEffects, EffectBudget, EffectHistory, HashMismatch,
+    BatchEffects, EffectBudget, EffectHistory, HashAt, HashMismatch,
 };
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::raft_loop::{RaftRequest, Waiter};
@@ -597,8 +597,9 @@ impl Applier {
         replica.publish(read_state, written);
     }
 
-    /// If this replica leads, proposes a hash check at regular intervals. After an input that completed only
-    /// with a larger budget it does so at once, because followers may be waiting for that input's outcome.
+    /// If this replica leads, begins a hash check at regular intervals. After an input that completed only
+    /// with a larger budget it proposes one without a vote, because followers may be waiting for that input's
+    /// outcome.
     fn send_beacon(&mut self, replica: &Replica, context: &NodeContext) {
         self.effect_history.note(&self.applied_state);
         let leads = context.net.is_some() && replica.is_leader();
@@ -606,9 +607,11 @@ impl Applier {
             return;
         }
         let due = self.effect_history.due(&self.applied_state, context.machines());
-        let retried = || self.was_retried.then(|| consistency_check::beacon(&self.applied_state));
-        if let Some(operation) = due.or_else(retried) {
+        if self.was_retried {
+            let operation = HashAt::of(&self.applied_state).beacon();
             context.raft_loop.send(RaftRequest::Propose { group: self.group, operation, waiter: None });
+        } else if let Some(own) = due {
+            context.background_tasks.submit(BackgroundTask::CheckHash(self.group, own));
         }
     }
 

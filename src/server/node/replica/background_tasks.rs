@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 
+use super::consistency_check::HashAt;
 use crate::error::Error;
 use crate::id::{Digest, GroupId, Index, Term};
 use crate::raft::SnapshotWanted;
@@ -15,6 +16,8 @@ pub enum BackgroundTask {
     Send(SnapshotWanted),
     /// Send a snapshot to a replica whose state it is to replace, and report the result.
     Seed(SnapshotWanted, oneshot::Sender<Result<(), Error>>),
+    /// Put this hash of a group that this node leads to the vote, and propose its check.
+    CheckHash(GroupId, HashAt),
     /// Find out where a replica that has just halted diverged from its leader.
     Explain(GroupId),
     /// Fetch a module that a machine waits for, and resume the machine.

@@ -1,5 +1,5 @@
 //! Consistency check: compares this replica's state hash with the leader's, which the leader writes to the
-//! log regularly.
+//! log regularly, after a vote (`consistency::vote`).
 //!
 //! The rolling hash covers the effects of all batches since the first. Replicas with the same hash at an
 //! index did the same up to there, and a replica that once differed has another hash at every later index. So
@@ -116,6 +116,25 @@ impl BatchEffects {
     }
 }
 
+/// The hash of a replica after an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HashAt {
+    pub index: Index,
+    pub hash: StateHash,
+}
+
+impl HashAt {
+    /// The hash of a replica whose state is at `applied_state`.
+    pub fn of(applied_state: &AppliedState) -> HashAt {
+        HashAt { index: applied_state.index, hash: applied_state.hash }
+    }
+
+    /// The hash check that halts all replicas with another hash.
+    pub fn beacon(self) -> Operation {
+        Act::Beacon(HashCheck { index: self.index.0, hash: self.hash.0.to_vec() }).into()
+    }
+}
+
 /// A hash check that this replica fails.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HashMismatch {
@@ -214,14 +233,10 @@ impl EffectHistory {
         });
         for beacon in beacons {
             let (at, theirs) = (Index(beacon.index), beacon.hash.as_slice());
-            // Entries without a batch advance the index and keep the hash.
-            let after = self.passed.partition_point(|passed| passed.index <= at);
-            let Some(passed) = after.checked_sub(1).map(|last| &self.passed[last]) else { continue };
-            if passed.hash.0 != theirs {
+            if let Some(ours) = self.hash_at(at).filter(|ours| ours.0 != theirs) {
                 let why = format!(
-                    "the replica is no longer in lockstep with its leader: at index {at} its hash is {}, the \
-                     leader's is {}",
-                    passed.hash,
+                    "the replica is no longer in lockstep with its leader: at index {at} its hash is {ours}, \
+                     the leader's is {}",
                     hex::encode(theirs)
                 );
                 return Err(HashMismatch { at, why });
@@ -230,14 +245,21 @@ impl EffectHistory {
         Ok(())
     }
 
-    /// The hash check that a leader has to propose now, if one is due. `machines` share the node's memory.
-    pub fn due(&mut self, applied_state: &AppliedState, machines: usize) -> Option<Operation> {
+    /// The hash at an index that this replica has applied, if it is still known.
+    pub fn hash_at(&self, index: Index) -> Option<StateHash> {
+        // Entries without a batch advance the index and keep the hash.
+        let after = self.passed.partition_point(|passed| passed.index <= index);
+        after.checked_sub(1).map(|last| self.passed[last].hash)
+    }
+
+    /// The hash that a leader has to check now, if a check is due. `machines` share the node's memory.
+    pub fn due(&mut self, applied_state: &AppliedState, machines: usize) -> Option<HashAt> {
         let much_used = self.bytes_since_beacon >= self.limit(machines) / BEACONS_REMEMBERED;
         if self.since_beacon < BEACON_BATCHES && !much_used {
             return None;
         }
         (self.since_beacon, self.bytes_since_beacon) = (0, 0);
-        Some(beacon(applied_state))
+        Some(HashAt::of(applied_state))
     }
 
     /// The batches whose hashes are kept, in order: each index with the first bytes of its hash.
@@ -300,12 +322,6 @@ fn cost(batch: &Bytes, applied: &Applied) -> usize {
         + applied.outcomes.iter().map(|first| outcome(&first.outcome)).sum::<usize>()
 }
 
-/// The hash check for a replica whose state is at `applied_state`.
-pub fn beacon(applied_state: &AppliedState) -> Operation {
-    let beacon = HashCheck { index: applied_state.index.0, hash: applied_state.hash.0.to_vec() };
-    Act::Beacon(beacon).into()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -318,7 +334,7 @@ mod tests {
     }
 
     fn batch(applied_state: &AppliedState) -> Batch {
-        Batch { time_ms: 0, operations: vec![beacon(applied_state)], ..Batch::default() }
+        Batch { time_ms: 0, operations: vec![HashAt::of(applied_state).beacon()], ..Batch::default() }
     }
 
     /// Applies a batch that takes `bytes` of memory, on a node with `machines` machines.
@@ -389,7 +405,7 @@ mod tests {
         (1..u64::from(BEACON_BATCHES)).for_each(|index| effect_history.note(&applied_at(index, 7)));
         assert_eq!(effect_history.due(&applied_at(9, 7), 1), None);
         effect_history.note(&applied_at(u64::from(BEACON_BATCHES), 7));
-        assert_eq!(effect_history.due(&applied_at(9, 7), 1), Some(beacon(&applied_at(9, 7))));
+        assert_eq!(effect_history.due(&applied_at(9, 7), 1), Some(HashAt::of(&applied_at(9, 7))));
         assert_eq!(effect_history.due(&applied_at(9, 7), 1), None);
 
         let piece = MACHINE_BYTES_MAX / 16;

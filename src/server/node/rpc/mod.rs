@@ -67,7 +67,7 @@ pub struct RpcRequest {
     #[prost(
         oneof = "RpcMethod",
         tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,20,21,22,23,24,25,26,27,28,29,\
-            40,41,43,45,46,47,48,49"
+            40,41,43,45,46,47,48,49,50"
     )]
     pub question: Option<RpcMethod>,
 }
@@ -187,6 +187,10 @@ pub enum RpcMethod {
     /// Describe a rewind of this group's machine.
     #[prost(uint64, tag = "49")]
     PreviewRewind(u64),
+    /// Return the hash that the receiver's replica had at this index, or its latest if it lags. Releases up to
+    /// 0.4.0 refuse the request.
+    #[prost(message, tag = "50")]
+    VoteOnHash(LogPosition),
 }
 
 /// The parameters of [`RpcMethod::Leases`].
