@@ -621,6 +621,11 @@ impl CallState {
     ) -> Result<Pairs, CallError> {
         self.check_may_read("store.scan")?;
         check_bounds(start, end)?;
+        if (limit, direction) == (1, Direction::Backward)
+            && let Some((key, value)) = self.0.overlay.appended_row(Span { start, end })?
+        {
+            return Ok(vec![(key.to_vec(), value.to_vec())]);
+        }
         let pairs_max = if limit == 0 { usize::MAX } else { limit as usize };
         let mut pairs = Vec::new();
         let mut bytes = 0;

@@ -7,13 +7,16 @@ mod rows;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
 use self::rows::{FormerRow, WrittenRows};
 use super::view::{Direction, Span, Table, View, Visitor, scan_over};
 use crate::error::Fault;
+
+/// An overlay remembers the base's last key for this many spans.
+const LAST_KEYS_MAX: usize = 8;
 
 /// One write of a batch: the last one to its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +36,13 @@ pub(super) struct RowChange {
     pub after: Option<Bytes>,
 }
 
+/// The last key that the base has in a span of the store.
+struct LastKey {
+    start: Vec<u8>,
+    end: Option<Vec<u8>>,
+    key: Option<Vec<u8>>,
+}
+
 /// The writes of a batch in memory, over an immutable base.
 pub struct Overlay {
     base: Arc<dyn View>,
@@ -40,12 +50,13 @@ pub struct Overlay {
     rows: [WrittenRows; Table::ALL.len()],
     /// The undo log since the savepoint, newest last.
     undo: Vec<(Table, FormerRow)>,
+    last_keys: OnceLock<Box<[OnceLock<LastKey>; LAST_KEYS_MAX]>>,
 }
 
 impl Overlay {
     /// An empty overlay over `base`.
     pub fn over(base: Arc<dyn View>) -> Overlay {
-        Overlay { base, rows: Default::default(), undo: Vec::new() }
+        Overlay { base, rows: Default::default(), undo: Vec::new(), last_keys: OnceLock::new() }
     }
 
     /// The value of `key`, including the writes so far.
@@ -166,6 +177,32 @@ impl Overlay {
         }
     }
 
+    /// The last row in a span of the store, if this batch has written it. Each generated id asks for that
+    /// row, and a scan of the base would cost a sixth of the insert. `None` leaves the question to a scan.
+    pub(super) fn appended_row(&self, span: Span) -> Result<Option<(&[u8], &Bytes)>, Fault> {
+        if span.end.is_some_and(|end| end <= span.start) {
+            return Ok(None);
+        }
+        let Some((key, Some(value))) = self.rows[Table::Store as usize].last_in(span) else {
+            return Ok(None);
+        };
+        let is_of_span = |last: &LastKey| last.start == span.start && last.end.as_deref() == span.end;
+        let mut slots = self.last_keys.get_or_init(Box::default).iter();
+        let Some(slot) = slots.find(|slot| slot.get().is_none_or(is_of_span)) else { return Ok(None) };
+        let last = match slot.get() {
+            Some(last) => last,
+            None => {
+                let mut last = LastKey { start: span.start.into(), end: span.end.map(Vec::from), key: None };
+                self.base.scan(Table::Store, span, Direction::Backward, &mut |key, _| {
+                    last.key = Some(key.to_vec());
+                    ControlFlow::Break(())
+                })?;
+                slot.get_or_init(|| last)
+            }
+        };
+        Ok((last.key.as_deref() <= Some(key)).then_some((key, value)))
+    }
+
     /// Converts each key of `span`, in key order.
     pub(super) fn map_keys<T>(
         &self,
@@ -214,16 +251,29 @@ mod tests {
         Savepoint,
         Rollback,
         Scan,
+        Last(u8, u8),
     }
 
     fn steps() -> impl Strategy<Value = Vec<Step>> {
         let step = prop_oneof![
             1 => Just(Step::Scan),
+            8 => (0..3u8, 0..13u8).prop_map(|(start, end)| Step::Last(start, end)),
             16 => (0..12u8, proptest::option::of(any::<u8>())).prop_map(|(k, v)| Step::Put(k, v)),
             2 => Just(Step::Savepoint),
             2 => Just(Step::Rollback),
         ];
         proptest::collection::vec(step, 0..60)
+    }
+
+    #[test]
+    fn a_row_after_those_of_the_base_needs_no_scan() {
+        let (mut view, value) = (MemoryView::default(), Bytes::from_static(b"v"));
+        view.put(Table::Store, vec![5], Some(value.clone()));
+        let (mut overlay, span) = (Overlay::over(Arc::new(view)), Span { start: &[], end: None });
+        overlay.put(Table::Store, vec![4], Some(value.clone()));
+        assert_eq!(overlay.appended_row(span).unwrap(), None);
+        overlay.put(Table::Store, vec![6], Some(value.clone()));
+        assert_eq!(overlay.appended_row(span).unwrap(), Some((&[6][..], &value)));
     }
 
     proptest! {
@@ -263,6 +313,12 @@ mod tests {
                     Step::Savepoint => { overlay.savepoint(); saved = model.clone(); }
                     Step::Rollback => { overlay.rollback(); model = saved.clone(); }
                     Step::Scan => prop_assert!(overlay.written(Table::Store).is_sorted()),
+                    Step::Last(start, end) => {
+                        let span = Span { start: &[start], end: Some(&[end]) };
+                        if let Some((key, value)) = overlay.appended_row(span).unwrap() {
+                            prop_assert_eq!(Some((&key[0], &value[0])), model.range(start..end).next_back());
+                        }
+                    }
                 }
             }
             let changed = overlay.changes(Table::Store).unwrap().into_iter().map(|change| change.key[0]);

@@ -75,11 +75,20 @@ impl WrittenRows {
         &'a self,
         span: Span<'a>,
     ) -> impl DoubleEndedIterator<Item = (&'a [u8], Option<&'a Bytes>)> {
+        self.positions(span).map(|position| self.at(position))
+    }
+
+    fn positions<'a>(&'a self, span: Span<'a>) -> impl DoubleEndedIterator<Item = usize> {
         let index = || self.rows.keys().map(|key| SortKey::new(key.clone().into())).zip(0..).collect();
         let ordered: &OrderedIndex<'a> = self.ordered.get_or_init(index);
         let bound = |key| SortKey::new(Cow::Borrowed(key));
         let end = span.end.map(bound).map_or(Bound::Unbounded, Bound::Excluded);
-        ordered.range((Bound::Included(bound(span.start)), end)).map(|(_, position)| self.at(*position))
+        ordered.range((Bound::Included(bound(span.start)), end)).map(|(_, position)| *position)
+    }
+
+    /// The last row of a span that is not empty.
+    pub fn last_in(&self, span: Span) -> Option<(&[u8], Option<&Bytes>)> {
+        self.positions(span).next_back().map(|position| self.at(position))
     }
 
     /// All rows, in key order.
