@@ -1,7 +1,8 @@
 // Notices when a command changes a row's value in place and does not store it, which would lose the change.
 //
 // Encoding each value again would take much fuel. So a snapshot keeps its members, and only a value
-// that differs from its snapshot is encoded.
+// that differs from its snapshot is encoded. Most inputs hold a few values of different rows, for which a list
+// suffices; the class `Changes` takes over for all others.
 
 import { encodeRow } from "./codec.js";
 import { Decimal } from "./decimal.js";
@@ -27,13 +28,16 @@ import { fromMicroseconds, microsecondsOf } from "./everyday.js";
  * @property {object | undefined} value Absent once it is no longer followed.
  * @property {Bytes} row The stored form.
  * @property {unknown} snapshot
- * @property {boolean} isOpen False once the row is stored or deleted.
- * @property {number} clears The number of ranges that were cleared before.
+ * @property {boolean} [isOpen] False once the row is stored or deleted. Absent in a call's list.
+ * @property {number} [clears] The number of ranges that were cleared before.
+ * @property {boolean} [isStored] In a call's list: whether the value comes from a `set`.
  */
 
 /** Beyond this many bytes of rows in one input, the earliest values are checked and then no longer followed. */
 const HELD_BYTES_MAX = 2 << 20;
 const ROW_OVERHEAD_BYTES = 64;
+/** The most values in a call's list. */
+const LISTED_MAX = 8;
 
 /** @type {WeakMap<AnyType, Snapshots | undefined>} */
 const snapshotsByType = new WeakMap();
@@ -194,6 +198,73 @@ function bypassedBy(value, copies) {
   }
 }
 
+/** @param {Held} held */
+function lostChange({ source, key }) {
+  const remedy = "call `set(key, value)` after the change, or change a `copy(value)` instead";
+  return new Error(`${source.nameRow(key)} was changed in place but not stored: ${remedy}`);
+}
+
+/**
+ * Follows a value that was read, or is about to be stored.
+ * @param {Call} call
+ * @param {Source} source
+ * @param {string} key
+ * @param {unknown} value
+ * @param {Bytes} row
+ * @param {boolean} isStored
+ */
+export function hold(call, source, key, value, row, isStored) {
+  const { listed } = call;
+  const count = listed ? listed.length : 0;
+  let isSimple = !call.changes && !call.journal && count < LISTED_MAX && typeof value === "object" && !!value;
+  let position = count;
+  for (let at = 0; at < count; at++) {
+    const other = /** @type {Held} */ (/** @type {Held[]} */ (listed)[at]);
+    if (other.key === key) position = at;
+    if (other.key === key ? !isStored : other.value === value) isSimple = false;
+  }
+  if (!isSimple) {
+    const changes = call.changes ?? changesOf(call);
+    if (isStored) changes.noteSet(source, key, value, row);
+    else changes.follow(source, key, value, row);
+    return;
+  }
+  const snapshot = source.snapshots.take(value);
+  const held = /** @type {Held} */ ({ source, key, value, row, snapshot, isStored });
+  if (listed) listed[position] = held;
+  else call.listed = [held];
+}
+
+/**
+ * Returns the general record of a call's values, which replaces its list.
+ * @param {Call} call
+ */
+function changesOf(call) {
+  call.changes ??= new Changes(call, call.listed ?? []);
+  call.listed = undefined;
+  return call.changes;
+}
+
+/**
+ * The same, unless the call holds no value.
+ * @param {Call} call
+ */
+export function heldBy(call) {
+  return call.listed ? changesOf(call) : call.changes;
+}
+
+/**
+ * Throws if a call has lost a change.
+ * @param {Call} call
+ */
+export function checkChanges({ changes, listed }) {
+  if (!listed) return changes?.check();
+  for (let at = 0, count = listed.length; at < count; at++) {
+    const held = /** @type {Held} */ (listed[at]);
+    if (isChanged(held)) throw lostChange(held);
+  }
+}
+
 /** The values of rows that one input has read or stored. */
 export class Changes {
   #call;
@@ -223,9 +294,18 @@ export class Changes {
    */
   #conflicts = [];
 
-  /** @param {Call} call */
-  constructor(call) {
+  /**
+   * @param {Call} call
+   * @param {Held[]} listed
+   */
+  constructor(call, listed) {
     this.#call = call;
+    for (let at = 0; at < listed.length; at++) {
+      const held = /** @type {Held} */ (listed[at]);
+      held.isOpen = true;
+      this.#add(held);
+      if (held.isStored) this.#stored.set(held.value, held);
+    }
   }
 
   /**
@@ -238,12 +318,10 @@ export class Changes {
   follow(source, key, value, row) {
     if (typeof value !== "object" || value === null) return undefined;
     if (this.#bytes > HELD_BYTES_MAX) this.#forgetEarliest();
-    this.#bytes += ROW_OVERHEAD_BYTES + key.length + row.length;
     const snapshot = source.snapshots.take(value);
     /** @type {Held} */
     const held = { source, key, value, row, snapshot, isOpen: true, clears: this.#cleared.length };
-    this.#held.push(held);
-    this.#index(held);
+    this.#add(held);
     this.#call.journal?.undo.push(() => Object.assign(held, { isOpen: false }));
     return held;
   }
@@ -317,9 +395,7 @@ export class Changes {
   check() {
     if (this.#conflicts[0]) throw this.#conflicts[0];
     const lost = this.#held.find((held) => this.#isLost(held));
-    if (!lost) return;
-    const remedy = "call `set(key, value)` after the change, or change a `copy(value)` instead";
-    throw new Error(`${lost.source.nameRow(lost.key)} was changed in place but not stored: ${remedy}`);
+    if (lost) throw lostChange(lost);
   }
 
   /**
@@ -352,8 +428,15 @@ export class Changes {
   #isLost(held) {
     if (!held.isOpen || !isChanged(held)) return false;
     return !this.#cleared.some(
-      ([start, end], at) => at >= held.clears && start <= held.key && held.key < end,
+      ([start, end], at) => at >= (held.clears ?? 0) && start <= held.key && held.key < end,
     );
+  }
+
+  /** @param {Held} held */
+  #add(held) {
+    this.#bytes += ROW_OVERHEAD_BYTES + held.key.length + held.row.length;
+    this.#held.push(held);
+    this.#index(held);
   }
 
   /** @param {Held} held */

@@ -1,6 +1,7 @@
 // Turns the exports of a machine's module into the `behavior` of `wit/machine.wit`.
 
 import { enter, reading, writing } from "./call.js";
+import { checkChanges } from "./changes.js";
 import { checkType, encodeOutput, isObject, t, u64, witName } from "./codec.js";
 import { describe } from "./description.js";
 import { BAD_ARGUMENTS, CodecError, Refusal, TYPED_ERROR, TableError } from "./errors.js";
@@ -483,7 +484,7 @@ export class Machine {
           ? this.#dispatch("command", this.commands, input.val, context)
           : this.#notify(input, context);
       if (call.notUndone) throw call.notUndone;
-      call.changes?.check();
+      if (call.listed || call.changes) checkChanges(call);
       return answer;
     } catch (error) {
       throw error instanceof TableError ? rejection(error.code, error.message) : error;

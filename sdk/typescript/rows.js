@@ -2,7 +2,7 @@
 // libraries of all languages read the same bytes.
 
 import { current, reading, writing } from "./call.js";
-import { Changes, snapshotsOf } from "./changes.js";
+import { hold, snapshotsOf } from "./changes.js";
 import { encodeRow } from "./codec.js";
 import { RowError, within } from "./errors.js";
 import { IndexEntries } from "./indexes.js";
@@ -193,9 +193,7 @@ export class Rows {
   #follow(row, key) {
     const call = current;
     const value = this.decode(row, key);
-    if (!call || call.isQuery || !this.source) return value;
-    call.changes ??= new Changes(call);
-    call.changes.follow(this.source, key, value, row);
+    if (call && !call.isQuery && this.source) hold(call, this.source, key, value, row, false);
     return value;
   }
 

@@ -1,7 +1,7 @@
 // Ordered tables in the host's store, as machines declare and use them.
 
 import { current } from "./call.js";
-import { Changes } from "./changes.js";
+import { heldBy, hold } from "./changes.js";
 import { checkType, t } from "./codec.js";
 import { readPage } from "./cursors.js";
 import { nextId, recordId } from "./ids.js";
@@ -111,13 +111,10 @@ function noteSet(rows, call, key, value, row) {
   try {
     if (rows.isIndexed) entries = checkEntries(rows, store, key, former, value);
   } catch (error) {
-    call.changes?.noteRefused(key, value);
+    heldBy(call)?.noteRefused(key, value);
     throw error;
   }
-  if (rows.source) {
-    call.changes ??= new Changes(call);
-    call.changes.noteSet(rows.source, key, value, row);
-  }
+  if (rows.source) hold(call, rows.source, key, value, row, true);
   if (entries) writeEntries(rows, store, key, entries, former === undefined);
 }
 
@@ -361,7 +358,7 @@ export class Table {
     if (extra !== undefined) throw surplus(`${rows.label}: delete(key)`, extra);
     const call = rows.writing();
     const stored = rows.encodeKey(key);
-    call.changes?.noteDelete(stored);
+    heldBy(call)?.noteDelete(stored);
     call.hasDeleted = true;
     const { store } = call.host;
     const former = store.get(stored);
@@ -382,7 +379,7 @@ export class Table {
     const [start, end] = this.#span(range);
     if (extra !== undefined) throw surplus(`${rows.label}: clear(range)`, extra);
     if (start >= end) return;
-    call.changes?.noteClear(start, end);
+    heldBy(call)?.noteClear(start, end);
     if (rows.isIndexed) clearIndexes(rows, call.host.store, start, end);
     call.host.store.deleteSpan(start, end);
   }
