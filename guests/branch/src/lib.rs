@@ -15,6 +15,8 @@ use self::branch::BOOKS;
 static MARKER: [u8; 16] = *b"branch-version:0";
 
 const PROVIDER: &str = "provider";
+/// The status with which the provider decides against an order for good.
+const DECLINED: u32 = 402;
 const HAS_ROOM: &str = "the outbox has room";
 /// The interval of the schedule.
 const BEAT_SECONDS: u32 = 10;
@@ -185,7 +187,10 @@ pub mod branch {
             Status::Answered if outcome.body == order.as_bytes() => book(ctx, "held", "paid", 1),
             Status::Answered if is_closing && outcome.body.is_empty() => book(ctx, "held", "balance", 1),
             Status::Answered => _ = add(ctx, "wrong replies", 1),
-            Status::Refused | Status::Denied if !is_closing => book(ctx, "held", "balance", 1),
+            // A request that ends behind a throttle is refused too, but its order may have been paid before a
+            // restore.
+            Status::Refused if !is_closing && outcome.code == DECLINED => book(ctx, "held", "balance", 1),
+            Status::Denied if !is_closing => book(ctx, "held", "balance", 1),
             _ => {
                 let reply = Some(Machine::paid(order, true));
                 ctx.post(PROVIDER, &Instruction::Close(order.into()), reply).expect(HAS_ROOM);
