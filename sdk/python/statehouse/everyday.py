@@ -58,7 +58,9 @@ class TimestampCodec(EverydayCodec):
         )
 
     def encode_key(self, value: Any) -> bytes:
-        return ((self._in_utc(value) - _EPOCH) // _MICROSECOND + _SIGN).to_bytes(8)
+        # A division of durations would take twice the fuel.
+        span = self._in_utc(value) - _EPOCH
+        return ((span.days * 86_400 + span.seconds) * 1_000_000 + span.microseconds + _SIGN).to_bytes(8)
 
     def decode_key(self, data: bytes, start: int) -> tuple[datetime, int]:
         return _EPOCH + _MICROSECOND * (int.from_bytes(data[start : start + 8]) - _SIGN), start + 8

@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final, Generic, TypedDict, TypeVar, Unpack
 
-from .codec import EnumCodec, Field, OptionCodec, RecordCodec
+from .codec import EnumCodec, Field, IntegerCodec, OptionCodec, RecordCodec
 from .context import imports
 from .cursor import Selection, check_limit, scan
 from .keys import KEY_BYTES_MAX, encode_key, end_of, letters_of
@@ -164,9 +164,13 @@ class Index(Generic[K, V]):
         self, low: bytes, high: bytes, bounds: Bounds, limit: int | None, is_scratch: bool = False
     ) -> Iterator[tuple[bytes, tuple[K, V]]]:
         visited: set[bytes] = set()
+        has_integer_keys = isinstance(self.table.key_codec, IntegerCodec)
         for entry, _ in scan(low, high, bool(bounds.get("reverse")), None, limit) if limit != 0 else ():
-            fields = self._match_fields(entry, len(self.key_prefix))
-            key = entry[fields.end() :] if fields else b""
+            if has_integer_keys:
+                key = entry[-8:]
+            else:
+                fields = self._match_fields(entry, len(self.key_prefix))
+                key = entry[fields.end() :] if fields else b""
             if key not in visited and (item := self._row_of(entry, key, is_scratch)):
                 visited.add(key)
                 yield entry, item

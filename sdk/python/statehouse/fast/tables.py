@@ -157,6 +157,14 @@ def _getters(source: Source, table: Table[Any, Any], keying: str) -> dict[str, A
 
 
 def _key_reader(source: Source, table: Table[Any, Any]) -> dict[str, Any]:
+    start = len(table.key_prefix)
+    if isinstance(table.key_codec, IntegerCodec):
+        number = f"{source.constant(int.from_bytes)}(stored[{start}:])"
+        number += f" - {SIGN}" * bool(table.key_codec.min)
+        return source.define(f"""
+            def _read_key(self, stored):
+                return {number} if len(stored) == {start + 8} else Table._read_key(self, stored)
+        """)
     pattern, values = b"", []
     for at, part in enumerate(table.key_codec.parts or [table.key_codec], 1):
         if isinstance(part, StringCodec):
@@ -171,7 +179,7 @@ def _key_reader(source: Source, table: Table[Any, Any]) -> dict[str, Any]:
     return source.define(f"""
         def _read_key(self, stored):
             try:
-                found = {fullmatch}(stored, {len(table.key_prefix)})
+                found = {fullmatch}(stored, {start})
                 return {", ".join(values)}{"," if table.key_codec.parts else ""}
             except Exception:
                 pass
@@ -180,7 +188,7 @@ def _key_reader(source: Source, table: Table[Any, Any]) -> dict[str, Any]:
 
 
 def _specialize_index(index: Index[Any, Any]) -> None:
-    source = Source(Index=Index, index=index)
+    source = Source(Index=Index, index=index, table=index.table)
     values = [(field.codec, f"value.{field.attribute}") for field in index.fields]
     methods = source.define(f"""
         def head_of(value):
@@ -189,6 +197,18 @@ def _specialize_index(index: Index[Any, Any]) -> None:
             except Exception:
                 pass
             return Index.head_of(index, value)
+
+        def _row_of(entry, tail, is_scratch):
+            stored = {index.table.key_prefix!r} + tail
+            if (row := {calling(source, "get", "stored")}) is None:
+                return None
+            key = table._read_key(stored)
+            value = table.read_value(key, stored, row, is_scratch)
+            try:
+                expected = {_encoding(source, index.key_prefix, values, "tail")}
+            except Exception:
+                expected = Index.head_of(index, value) + tail
+            return (key, value) if expected == entry else None
     """)
     vars(index).update(methods)
 
