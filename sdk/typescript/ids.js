@@ -2,15 +2,26 @@
 
 import { binaryOf } from "./native.js";
 
+/** @import { Store } from "./call.js" */
 /** @import { Rows } from "./rows.js" */
 
-/** @type {Record<string, bigint>} */
-const ID_BITS = { u8: 8n, u16: 16n, u32: 32n, u64: 64n, s8: 7n, s16: 15n, s32: 31n, s64: 63n };
+/**
+ * The greatest key of each type. Arithmetic with bigints costs much fuel, so only the wide types use it.
+ * @type {Record<string, number | bigint>}
+ */
+const ID_MAX = {
+  u8: 2 ** 8 - 1,
+  u16: 2 ** 16 - 1,
+  u32: 2 ** 32 - 1,
+  u64: 2n ** 64n - 1n,
+  s8: 2 ** 7 - 1,
+  s16: 2 ** 15 - 1,
+  s32: 2 ** 31 - 1,
+  s64: 2n ** 63n - 1n,
+};
 
-/** @param {Rows} rows */
-function lastId(rows) {
-  return BigInt(binaryOf(rows.reading().host.store.get(rows.idKey) ?? "0"));
-}
+/** @type {(rows: Rows, store: Store) => string} */
+const lastIdText = (rows, store) => binaryOf(store.get(rows.idKey) ?? "0");
 
 /**
  * Returns the id after the last generated one and the greatest key, in the type of the keys.
@@ -18,17 +29,21 @@ function lastId(rows) {
  * @returns {any}
  */
 export function nextId(rows) {
-  const { label, prefix, keys } = rows;
-  const bits = ID_BITS[keys.kind];
-  if (!bits)
-    throw new TypeError(`${label}: only integers are generated, not ${keys.wit()}: use \`set(key, value)\``);
-  const key = rows.reading().host.store.scan(prefix, rows.end, 1, true)[0];
-  const greatest = key === undefined ? 0n : BigInt(rows.decodeKey(key));
-  const last = lastId(rows);
-  const id = 1n + (greatest > last ? greatest : last);
-  if (id >> bits)
-    throw new RangeError(`${label}: the next id, ${id}, is no ${keys.kind}: use a wider type for the keys`);
-  return bits > 32n ? id : Number(id);
+  const { kind } = rows.keys;
+  const max = ID_MAX[kind];
+  if (!max) {
+    const problem = `only integers are generated, not ${rows.keys.wit()}`;
+    throw new TypeError(`${rows.label}: ${problem}: use \`set(key, value)\``);
+  }
+  const { store } = rows.reading().host;
+  const key = store.scan(rows.prefix, rows.end, 1, true)[0];
+  const greatest = key === undefined ? 0 : rows.decodeKey(key);
+  const text = lastIdText(rows, store);
+  const last = typeof max === "bigint" ? BigInt(text) : +text;
+  let id = greatest > last ? greatest : last;
+  if (id < max) return ++id;
+  const next = BigInt(greatest > last ? greatest : text) + 1n;
+  throw new RangeError(`${rows.label}: the next id, ${next}, is no ${kind}: use a wider type for the keys`);
 }
 
 /**
@@ -45,8 +60,8 @@ export function recordId(rows, id) {
  * @param {any[]} pairs
  */
 export function reserveIds(rows, pairs) {
-  if (!ID_BITS[rows.keys.kind]) return;
+  if (!ID_MAX[rows.keys.kind]) return;
   let greatest = 0;
   for (let at = pairs.length - 1; at >= 0; at--) if (pairs[at][0] > greatest) greatest = pairs[at][0];
-  if (greatest > lastId(rows)) recordId(rows, greatest);
+  if (greatest > BigInt(lastIdText(rows, rows.reading().host.store))) recordId(rows, greatest);
 }

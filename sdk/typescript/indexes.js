@@ -154,6 +154,7 @@ export class IndexEntries {
     this.isUnique = isUnique;
     this.fields = checkFields(rows, keys);
     this.optionalFields = this.fields.filter(({ type }) => type.kind === "option");
+    this.hasOptions = this.optionalFields.length > 0;
     this.title = keys.join(", ");
     const names = this.fields.map(({ name }) => name).join(", ");
     this.label = `index of the ${rows.label} by ${names}`;
@@ -241,10 +242,13 @@ export class IndexEntries {
   }
 }
 
-/** @typedef {(string | undefined)[]} EntryChanges For each index, the entry to remove and the entry to add. */
+/**
+ * For each index, the entry to add. Unless the row is new, the entries to remove follow.
+ * @typedef {(string | undefined)[]} EntryChanges
+ */
 
 /**
- * Checks a write against the indexes. Closures and small arrays cost much fuel, so this path avoids them.
+ * Checks a write against the indexes. Closures, small arrays and `push` cost much fuel, so this path avoids them.
  * @param {Rows} rows
  * @param {Store} store
  * @param {string} key
@@ -261,15 +265,19 @@ export function checkEntries(rows, store, key, formerRow, value, skipsMarks) {
   const changes = [];
   for (let at = 0; at < count; at++) {
     const index = /** @type {IndexEntries} */ (indexes[at]);
-    const removed = former && index.startOf(former) + suffix;
     const added = value ? index.startOf(value) + suffix : undefined;
     if (added && added.length > KEY_BYTES_MAX) throw index.tooLong(added);
-    if (removed === added) changes.push(undefined, undefined);
-    else changes.push(removed, added);
+    changes[at] = added;
+  }
+  for (let at = 0; former && at < count; at++) {
+    const removed = /** @type {IndexEntries} */ (indexes[at]).startOf(former) + suffix;
+    const isKept = removed === changes[at];
+    if (isKept) changes[at] = undefined;
+    changes[count + at] = isKept ? undefined : removed;
   }
   for (let at = 0; at < count; at++) {
     const index = /** @type {IndexEntries} */ (indexes[at]);
-    if (!index.isUnique || !changes[2 * at + 1] || !index.constrains(value)) continue;
+    if (!index.isUnique || !changes[at] || (index.hasOptions && !index.constrains(value))) continue;
     if (!skipsMarks) index.checkReady(store);
     const other = index.findOther(store, key, value);
     if (other !== undefined)
@@ -287,11 +295,12 @@ export function checkEntries(rows, store, key, formerRow, value, skipsMarks) {
  * @param {boolean} isNew
  */
 export function writeEntries(rows, store, key, changes, isNew) {
-  for (let at = 0, end = changes.length; at < end; at += 2) {
-    const removed = changes[at];
-    const added = changes[at + 1];
-    if (removed && removed.length <= KEY_BYTES_MAX) store.delete(removed);
-    if (added) store.set(added, "");
+  const count = rows.indexes.length;
+  for (let at = 0, end = changes.length; at < end; at++) {
+    const entry = changes[at];
+    if (!entry) continue;
+    if (at < count) store.set(entry, "");
+    else if (entry.length <= KEY_BYTES_MAX) store.delete(entry);
   }
   if (isNew && rows.schema.isCounted) changeCount(rows, store, key, (count) => count + 1n);
 }
