@@ -19,6 +19,7 @@ use crate::node::module_cache::components::Pools;
 use crate::node::replica::machine::Machine;
 use crate::node::rpc::{BuildAnswer, BuildQuery, RpcMethod, VersionsQuery};
 use crate::node::tables::TableState;
+use crate::priority::lengthen_slice;
 use crate::tables::Description;
 use crate::tables::build::{BuildProgress, BuildSurvey, IndexBuilder};
 use crate::tables::compare::{LOSSES_MAX, Switch};
@@ -66,6 +67,8 @@ impl BuildJob {
     ) -> Result<T, Error> {
         let job = self.clone();
         let run = move || {
+            // Calls interrupt the thread at once. A low priority would prolong the holding of commands.
+            lengthen_slice();
             let (state, mut next) = (job.machine.serving()?.replica.read_state(), job.next.lock());
             if state.applied.is_rolling_back {
                 return Err(rolling_back());
@@ -84,7 +87,7 @@ impl BuildJob {
             };
             work(&job, &builder, state.applied.module)
         };
-        background::blocking("building indexes", run).await?
+        background::run_at_normal_priority("index-build", run).await?
     }
 
     fn request(&self) -> String {
