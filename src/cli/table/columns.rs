@@ -162,12 +162,15 @@ fn join_value(
         _ => return cells.next().flatten().or_else(|| default.map(str::to_owned)),
     };
     let defaults = default.and_then(|default| json_members(default).ok()).unwrap_or_default();
-    let mut members = Vec::new();
+    let mut object = String::with_capacity(32 * fields.len());
+    object.push('{');
     for field in fields {
-        let json = join_value(&field.ty, member(&defaults, &field.name).or(field.default.as_deref()), cells);
-        members.extend(json.map(|json| format!("{}:{json}", json_string(&field.name))));
+        let default = member(&defaults, &field.name).or(field.default.as_deref());
+        if let Some(json) = join_value(&field.ty, default, cells) {
+            object.extend([if object.len() > 1 { "," } else { "" }, &json_string(&field.name), ":", &json]);
+        }
     }
-    Some(format!("{{{}}}", members.join(",")))
+    Some(object + "}")
 }
 
 /// The JSON of an object's member.

@@ -663,7 +663,7 @@ fn canonical_float(ty: &Type, word: &str) -> Option<String> {
 
 /// Returns the canonical JSON of a string.
 pub fn json_string(text: &str) -> String {
-    let mut json = String::new();
+    let mut json = String::with_capacity(text.len() + 2);
     write_string(&mut json, text);
     json
 }
@@ -673,6 +673,8 @@ fn write_string(output: &mut String, text: &str) {
     if text.bytes().any(|byte| matches!(byte, b'"' | b'\\' | ..b' ')) {
         output.push_str(&serde_json::to_string(text).expect("every string has a JSON form"));
     } else {
-        output.extend(["\"", text, "\""]);
+        output.push('"');
+        output.push_str(text);
+        output.push('"');
     }
 }

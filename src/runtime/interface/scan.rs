@@ -20,7 +20,9 @@ impl<'a> Scanner<'a> {
 
     /// Skips whitespace, and returns the first byte of the next token.
     pub(super) fn peek(&mut self) -> Option<u8> {
-        self.rest = self.rest.trim_start_matches([' ', '\t', '\n', '\r']);
+        while let [b' ' | b'\t' | b'\n' | b'\r', ..] = self.rest.as_bytes() {
+            self.rest = &self.rest[1..];
+        }
         self.rest.bytes().next()
     }
 

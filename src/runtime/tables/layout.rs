@@ -1,5 +1,7 @@
 //! The store's keys of a table's rows, index entries and count.
 
+use std::borrow::Cow;
+
 use super::{IndexDescription, TableDescription, key};
 use crate::interface::json_members;
 
@@ -40,7 +42,12 @@ impl IndexDescription {
 
     /// Returns the bytes between the prefix and the row's key in the entry of a canonical row.
     pub fn encode_fields(&self, row: &str) -> Result<Vec<u8>, String> {
-        let (members, mut bytes) = (json_members(row)?, Vec::new());
+        self.encode_members(&json_members(row)?)
+    }
+
+    /// The same for a row that is already split into its members.
+    pub fn encode_members(&self, members: &[(Cow<'_, str>, &str)]) -> Result<Vec<u8>, String> {
+        let mut bytes = Vec::new();
         for (field, ty) in self.fields.iter().zip(&self.types) {
             let value = members.iter().find(|(name, _)| name == field).map_or("null", |member| member.1);
             bytes.extend(ty.encode_key(value).map_err(|why| format!("{field}: {why}"))?);

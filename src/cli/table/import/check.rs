@@ -1,6 +1,7 @@
 //! The first pass of an import: checks each row against its type, the limits, the other rows and the table.
 //! It notes what the table had under each key when the import began.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::io::Read;
 
@@ -108,6 +109,9 @@ struct FileCheck<'a> {
     command: &'a ImportTable,
     remote: &'a RemoteTable,
     columns: &'a RowColumns<'a>,
+    row_prefix: Vec<u8>,
+    /// For each index: the prefix of its entries, and its name in messages.
+    indexes: Vec<(Vec<u8>, String)>,
     /// Whether the table has rows that the user may not read.
     is_hidden: bool,
     /// Whether the table has rows to compare with, and which of its indexes can be read.
@@ -168,16 +172,19 @@ impl<'a> FileCheck<'a> {
             true => remote.client.open_table_snapshot(machine, is_hidden).await?.snapshot,
             false => None,
         };
+        let describe = |index: &IndexDescription| (remote.table.entry_prefix(index), index.fields.join(", "));
         Ok(FileCheck {
             command,
             remote,
             columns,
+            row_prefix: remote.table.row_prefix(),
+            indexes: remote.table.indexes.iter().map(describe).collect(),
             is_hidden,
             has_rows: status.rows > 0,
             ready: status
                 .indexes
                 .into_iter()
-                .filter(|index| index.ready && !is_hidden)
+                .filter(|index| index.ready && !is_hidden && status.rows > 0)
                 .map(|index| index.fields)
                 .collect(),
             snapshot,
@@ -268,14 +275,15 @@ impl<'a> FileCheck<'a> {
             )),
             _ => Ok(()),
         };
-        check_size(&table.row_prefix(), "key")?;
+        check_size(&self.row_prefix, "key")?;
+        let members = if self.indexes.is_empty() { Vec::new() } else { json_members(&row.pair.value)? };
         let mut unique = Vec::new();
-        for index in &table.indexes {
-            let entry = [table.entry_prefix(index), index.encode_fields(&row.pair.value)?].concat();
-            check_size(&entry, &index.fields.join(", "))?;
-            unique.push(unique_values(index, &row.pair.value).map(|values| (values, entry)));
+        for (index, (prefix, name)) in table.indexes.iter().zip(&self.indexes) {
+            let entry = [&prefix[..], &index.encode_members(&members)?].concat();
+            check_size(&entry, name)?;
+            unique.push(unique_values(index, &members).map(|values| (values, entry)));
         }
-        Ok(PendingRow { row, key: [table.row_prefix(), encoded].concat(), kept, unique })
+        Ok(PendingRow { row, key: [&self.row_prefix[..], &encoded].concat(), kept, unique })
     }
 
     /// Notes the rows that a block replaces, and the data that it must not.
@@ -327,10 +335,8 @@ impl<'a> FileCheck<'a> {
         }
         for (PendingRow { row, key, unique, .. }, holders) in block.into_iter().zip(holders) {
             self.repeats.add(row.line, &key, "key")?;
-            for (index, values) in table.indexes.iter().zip(unique) {
-                values.map_or(Ok(()), |(_, entry)| {
-                    self.repeats.add(row.line, &entry, &index.fields.join(", "))
-                })?;
+            for ((_, name), values) in self.indexes.iter().zip(unique) {
+                values.map_or(Ok(()), |(_, entry)| self.repeats.add(row.line, &entry, name))?;
             }
             // An earlier row of the file may replace the holder of a value, which is then free.
             for (index, holder) in holders.into_iter().filter(|(_, holder)| *holder != row.pair.key) {
@@ -406,8 +412,8 @@ pub fn is_same_value(one: &str, other: &str) -> bool {
 }
 
 /// The JSON list of a row's values in a unique index, unless one of them is none.
-fn unique_values(index: &IndexDescription, row: &str) -> Option<String> {
-    let members = index.is_unique.then(|| json_members(row))?.ok()?;
-    let values = index.fields.iter().map(|field| member(&members, field).filter(|json| *json != "null"));
-    Some(format!("[{}]", values.collect::<Option<Vec<_>>>()?.join(",")))
+fn unique_values(index: &IndexDescription, members: &[(Cow<'_, str>, &str)]) -> Option<String> {
+    let fields = index.is_unique.then_some(&index.fields)?;
+    let values = fields.iter().map(|field| member(members, field).filter(|json| *json != "null"));
+    Some(["[", &values.collect::<Option<Vec<_>>>()?.join(","), "]"].concat())
 }
