@@ -18,7 +18,9 @@ def without_fractions(value: Any) -> Any:
 
 @schemathesis.hook
 def before_call(_context: schemathesis.HookContext, case: schemathesis.Case, **_options: Any) -> None:
-    case.body = without_fractions(case.body)
+    # An assignment has the body validated again, and an absent one then counts as invalid.
+    if isinstance(case.body, dict | list | float):
+        case.body = without_fractions(case.body)
     case.query = query = without_fractions(case.query or {})
     # `_min_index` goes with the consistency `local`, and waits for its index.
     index = str(query.get("_min_index"))
