@@ -98,6 +98,8 @@ class Bench(ExitStack):
             ("role add", "author"),
             ("role grant author call --machine notes --function", "*"),
             (f"issuer add app {ISSUER} --audience app --role author --keys", "keys.json"),
+            # A fast computer exceeds the default rates of an issuer.
+            ("issuer set app --limit total-command-rate=none --limit", "total-query-rate=none"),
         ]:
             self.run(self.program, "--endpoints", first["client"], "--timeout", 600, *line.split(), last)
         return first["http"]
