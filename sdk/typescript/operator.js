@@ -192,11 +192,15 @@ function put(rows, pairs, expected) {
   const isRepair = isIndexed && passOf(loadProgress(store), rows)?.done === true;
   const skipsMarks = isRepair || rows.indexes.every(({ mark }) => store.get(mark) !== undefined);
   const counts = { added: 0, changed: 0, unchanged: 0 };
+  // The keys of a file mostly ascend, and those after the table's last key need no look-up.
+  let last = store.scan(rows.prefix, rows.end, 1, true)[0] ?? "";
   for (let at = 0; at < pairs.length; at++) {
     try {
       const { 0: key, 1: value } = /** @type {unknown[]} */ (pairs[at]);
       const stored = storedKey(rows, key);
-      const former = store.get(stored);
+      const isAppended = stored > last;
+      if (isAppended) last = stored;
+      const former = isAppended ? undefined : store.get(stored);
       const row = encode(value);
       const isNew = former === undefined;
       if (!isNew && binaryOf(former) === binaryOf(row)) {
