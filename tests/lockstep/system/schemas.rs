@@ -19,6 +19,7 @@ use super::{Counts, System, WAIT, outages};
 use crate::from_environment;
 use crate::harness::process::{Process, component, program, wait_or_kill, write_file};
 use crate::harness::random::Random;
+use crate::harness::wait::Wait;
 
 const MACHINE: &str = "auction";
 const WRITERS: u64 = 2;
@@ -162,7 +163,10 @@ pub fn change_schemas(system: &mut System) {
             assert!(subscriber.try_join_next().is_none(), "the subscriber has failed");
             *traffic.shown.lock() == traffic.lots.lock()[&1].0
         });
-        WAIT.until_ok("the store equals the model", || compare(system, &traffic.lots.lock(), module));
+        // Former entries are deleted in the background, and each comparison exports all rows.
+        let wait = Wait::up_to(Duration::from_secs(300 + rows / 1_000));
+        wait.every_ms(200 + rows / 50)
+            .until_ok("the store equals the model", || compare(system, &traffic.lots.lock(), module));
     }
     drop(subscriber);
     system.operator.run_unless(&format!("machine delete {MACHINE} --yes"), &["NOT_FOUND"]);

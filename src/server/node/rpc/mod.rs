@@ -187,8 +187,8 @@ pub enum RpcMethod {
     /// Describe a rewind of this group's machine.
     #[prost(uint64, tag = "49")]
     PreviewRewind(u64),
-    /// Return the hash that the receiver's replica had at this index, or its latest if it lags. Releases up to
-    /// 0.4.0 refuse the request.
+    /// Return the hash that the receiver's replica had at this index, or its latest if it lags. Releases up
+    /// to 0.4.0 refuse the request.
     #[prost(message, tag = "50")]
     VoteOnHash(LogPosition),
 }
