@@ -58,7 +58,7 @@ class TimestampCodec(EverydayCodec):
         )
 
     def encode_key(self, value: Any) -> bytes:
-        # A division of durations would take twice the fuel.
+        # A division of durations would take more fuel.
         span = self._in_utc(value) - _EPOCH
         return ((span.days * 86_400 + span.seconds) * 1_000_000 + span.microseconds + _SIGN).to_bytes(8)
 
