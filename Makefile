@@ -99,7 +99,7 @@ test-kubernetes: prepare ## run Kubernetes' storage tests and CoreDNS on etcd's 
 	$(CARGO_TEST) --test etcd -- --ignored coredns_ kubernetes_
 
 # The ignored tests of the command line, except those of test-disks and test-s3. Parts of their names select a language.
-GUEST_TESTS := $(CARGO_TEST) --test cli -- --ignored --skip faults:: --skip operations::
+GUEST_TESTS := $(CARGO_TEST) --test cli -- --ignored --skip faults:: --skip operations:: --skip full_disk
 OF_RUST := _rust_ ::rust
 OF_GO := _go_ ::go_ ::go::
 OF_PYTHON := python componentize_py

@@ -12,6 +12,7 @@ use serde_json::json;
 use standardwebhooks::Webhook;
 
 use super::{Checkout, Node, SECRET, assert_stopped, records, run};
+use crate::faults::SmallDisk;
 use crate::harness::cluster::{ThreeNodes, lead, wait_for_replicas};
 use crate::harness::process::{assert_has, component, directory, program, write_file};
 use crate::harness::wait::SOON;
@@ -373,6 +374,7 @@ fn a_crashing_event_counts_once_for_a_guard_however_often_it_is_retried() {
 }
 
 #[test]
+#[ignore = "mounts a file system: make test-disks"]
 fn on_a_full_disk_hooks_schedules_and_sites_fail_by_name_and_lose_nothing() {
     let (node, checkout) = (Node::temporary(&PUBLIC), desk(&format!("{HOOK}{TICKS}[site]\npath = 'web'")));
     checkout.write("web/index.html", "first");
@@ -380,8 +382,7 @@ fn on_a_full_disk_hooks_schedules_and_sites_fail_by_name_and_lose_nothing() {
     post(&node.public, "pay", SECRET, "before").ok();
     await_ticks(&node);
 
-    let config = write_file(node.directory(), "full.toml", "storage.disk_free_bytes_min = 1125899906842624");
-    let node = node.kill_and_restart(&["--public=127.0.0.1:0", "--config", &config]);
+    let (disk, node) = SmallDisk::restart_on_full(node, &PUBLIC);
     SOON.every_ms(300).until("doctor names the schedule and the cause", || {
         run(&node, "doctor").text().contains("schedule tick has failed: the disk of the node")
     });
@@ -392,6 +393,7 @@ fn on_a_full_disk_hooks_schedules_and_sites_fail_by_name_and_lose_nothing() {
     assert_stopped(checkout.deploy(&node, ""), &["site web", "is full"]);
     assert_eq!(send(&node.public, "GET /", &[], "").ok(), "first");
 
+    disk.resize("4g");
     let node = node.kill_and_restart(&PUBLIC);
     assert_each_second_once(&await_ticks(&node));
     for id in ["before", "during"] {

@@ -1,12 +1,10 @@
 //! Disks that fill up.
 
-use std::io::Write;
-
 use statehouse::Client;
 use statehouse::error::Error;
 
 use super::*;
-use crate::faults::{SmallDisk, put, value};
+use crate::faults::{SmallDisk, occupy, put, value};
 
 /// Puts keys at about 30 MB a second until they are refused, and returns the reason.
 fn fill(node: &Node, machine: &str) -> String {
@@ -25,13 +23,6 @@ fn fill(node: &Node, machine: &str) -> String {
         }
         panic!("the disk did not fill up");
     })
-}
-
-/// Fills the disk as another program would, until at most `free_bytes` are left.
-fn occupy(file: &Path, free_bytes: u64) {
-    let mut file = std::fs::File::create(file).unwrap();
-    let has_room = |disk: rustix::fs::StatVfs| disk.f_bavail * disk.f_frsize > free_bytes;
-    while has_room(rustix::fs::fstatvfs(&file).unwrap()) && file.write_all(&[1; 1 << 16]).is_ok() {}
 }
 
 #[test]

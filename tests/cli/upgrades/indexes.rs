@@ -11,6 +11,7 @@ use tokio::runtime::Runtime;
 
 use super::data::DAMAGE;
 use super::{push_copy, run};
+use crate::faults::SmallDisk;
 use crate::harness::process::{Done, Node, Process, assert_has, component, offline, write_file};
 use crate::harness::wait::Wait;
 
@@ -246,18 +247,18 @@ fn an_unfinished_build_goes_on_after_a_restore_and_does_not_mislead_the_library(
 }
 
 #[test]
+#[ignore = "mounts a file system: make test-disks"]
 fn a_full_disk_ends_a_build_by_name_and_frees_its_entries() {
     let (node, module) = with_unfinished_build();
-    let settings =
-        write_file(node.directory(), "full.toml", "storage.disk_free_bytes_min = 1000000000000000");
-    let (node, line) =
-        (node.kill_and_restart(&["--config", &settings]), format!("machine upgrade m --module {module}"));
+    let (disk, node) = SmallDisk::restart_on_full(node, &[]);
+    let line = format!("machine upgrade m --module {module}");
     WAIT.until("the disk counts as full", || run(&node, "call m remove 12").stderr.contains("is full"));
     let refused = run(&node, &line);
     assert_eq!(refused.code, 1);
     assert_has(&refused.stderr, &["was not upgraded", "no room for the new indexes", "is full"]);
     await_entries(&node, 0);
 
+    disk.resize("4g");
     let node = node.kill_and_restart(&[]);
     run(&node, &line).ok();
     assert_is_indexed(&node);
