@@ -211,14 +211,15 @@ async fn the_log_of_large_commands_is_cut_by_its_bytes() {
     .await;
     cluster.create_kv("kv", 3).await;
     let value = "x".repeat(200_000);
-    let mut last = Index(0);
+    let mut large = Vec::new();
     for number in 0..60 {
-        last = cluster.node(number % 3).apply("kv", put("large", &value)).await.unwrap().index;
+        large.push(cluster.node(number % 3).apply("kv", put("large", &value)).await.unwrap().index.0);
     }
-    // `log_keep_bytes` has room for ten commands. Entries since the last flush may be in the log as well.
+    // `log_keep_bytes` has room for ten commands. The host's own entries, such as hashes, lie between them.
+    let newest_to_go = large[large.len() - 11];
     let cut = async |node: &Node| {
         let replicas = node.replicas("kv").await.unwrap();
-        replicas.iter().all(|replica| replica.log.as_ref().is_ok_and(|log| log.start + 12 >= last.0))
+        replicas.iter().all(|replica| replica.log.as_ref().is_ok_and(|log| log.start >= newest_to_go))
     };
     for _ in 0..600 {
         if cut(cluster.node(0)).await {
