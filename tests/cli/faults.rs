@@ -2,10 +2,9 @@
 //! process ends, what it logs, and that no acknowledged write is lost.
 
 use std::fs;
-use std::io::Write;
 use std::net::TcpStream;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -20,6 +19,7 @@ use super::text::attacker;
 use crate::harness::process::{
     Done, Node, assert_has, component, directory, run_with, serve_arguments, serve_command, write_file,
 };
+use crate::harness::small_disk::SmallDisk;
 use crate::harness::wait::SOON;
 
 /// The size of a value: large enough to fill a small disk quickly.
@@ -122,57 +122,6 @@ fn clients_that_take_every_connection_do_not_end_the_node() {
     node.run(["status"]).ok();
     let stderr = node.stop();
     assert_eq!(stderr.matches("the limit of 150 connections").count(), 1, "{stderr}");
-}
-
-/// Fills the disk as another program would, until at most `free_bytes` are left.
-pub fn occupy(file: &Path, free_bytes: u64) {
-    let mut file = fs::File::create(file).unwrap();
-    let has_room = |disk: rustix::fs::StatVfs| disk.f_bavail * disk.f_frsize > free_bytes;
-    while has_room(rustix::fs::fstatvfs(&file).unwrap()) && file.write_all(&[1; 1 << 16]).is_ok() {}
-}
-
-/// A small file system in memory, unmounted when the test ends.
-pub struct SmallDisk(PathBuf);
-
-impl SmallDisk {
-    /// Fails if the user who runs the tests may not mount.
-    pub fn mount(at: &Path, size: &str) -> SmallDisk {
-        fs::create_dir_all(at).expect("a directory");
-        let mut mount = Command::new("mount");
-        let mounted = mount.args(["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"]).arg(at).output();
-        let mounted = mounted.expect("mount runs");
-        assert!(mounted.status.success(), "cannot mount a small disk (run this test as root): {mounted:?}");
-        SmallDisk(at.to_owned())
-    }
-
-    /// Restarts a temporary node with its directory on a full disk of 1 GiB. No setting can stand in for
-    /// that, because a disk with a free quarter never counts as full.
-    pub fn restart_on_full(node: Node, arguments: &[&str]) -> (SmallDisk, Node) {
-        let copy = |from: &Path, to: &Path| {
-            let copied = Command::new("cp").arg("--archive").arg(from.join(".")).arg(to).status();
-            assert!(copied.expect("cp runs").success(), "the node's files cannot be copied");
-        };
-        let kept = tempfile::tempdir().expect("a temporary directory");
-        node.signal(Signal::STOP);
-        copy(node.directory(), kept.path());
-        let disk = SmallDisk::mount(node.directory(), "1g");
-        copy(kept.path(), &disk.0);
-        occupy(&disk.0.join("other"), 200 << 20);
-        (disk, node.kill_and_restart(arguments))
-    }
-
-    pub fn resize(&self, size: &str) {
-        let mut mount = Command::new("mount");
-        let done = mount.args(["-o", &format!("remount,size={size}")]).arg(&self.0).status();
-        assert!(done.expect("mount runs").success(), "the small disk cannot be made larger");
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        // A file system that is still in use is unmounted when its last user closes it.
-        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

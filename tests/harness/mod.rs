@@ -3,8 +3,8 @@
 //! # Layout
 //! - `process`: the program as a real process; `cluster`: three of them; `etcd`: a real etcd beside them
 //! - `in_process`: a cluster of nodes in the test's own process
-//! - `compiler`: compiles each component once for all nodes
-//! - `wait`: polls a condition; `random`: seeded random numbers
+//! - `compiler`: compiles each component once for all nodes; `queries`: parts of components
+//! - `wait`: polls a condition; `random`: seeded random numbers; `small_disk`: disks that a test can fill
 #![allow(dead_code, reason = "each test program and each bench uses a part of it")]
 
 pub mod cluster;
@@ -13,5 +13,7 @@ pub mod damage;
 pub mod etcd;
 pub mod in_process;
 pub mod process;
+pub mod queries;
 pub mod random;
+pub mod small_disk;
 pub mod wait;

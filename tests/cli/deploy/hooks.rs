@@ -12,9 +12,9 @@ use serde_json::json;
 use standardwebhooks::Webhook;
 
 use super::{Checkout, Node, SECRET, assert_stopped, records, run};
-use crate::faults::SmallDisk;
 use crate::harness::cluster::{ThreeNodes, lead, wait_for_replicas};
 use crate::harness::process::{assert_has, component, directory, program, write_file};
+use crate::harness::small_disk::SmallDisk;
 use crate::harness::wait::SOON;
 use crate::http::wire::{Events, Reply, send};
 use crate::module::dev::Dev;

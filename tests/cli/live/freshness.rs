@@ -7,16 +7,7 @@ use statehouse::{KeySpan, WatchSpec};
 
 use super::*;
 use crate::harness::cluster::{ThreeNodes, lead};
-
-/// Answers with the time in milliseconds, as 13 digits.
-const TIME: &str = "(local.set $length (i32.const 13))
-    (loop $digit
-        (local.set $length (i32.sub (local.get $length) (i32.const 1)))
-        (i64.store8 offset=200 (local.get $length)
-            (i64.add (i64.const 48) (i64.rem_u (local.get $time) (i64.const 10))))
-        (local.set $time (i64.div_u (local.get $time) (i64.const 10)))
-        (br_if $digit (local.get $length)))
-    (call $answer (i32.const 200) (i32.const 13))";
+use crate::harness::queries::TIME;
 
 fn time_of(subscriber: &Subscriber) -> u64 {
     subscriber.answers[0].parse().unwrap()

@@ -4,6 +4,7 @@ use super::*;
 use crate::faults::value;
 use crate::harness::damage::files_with;
 use crate::harness::process::{memory_bytes, write_file};
+use crate::harness::queries::filling;
 use crate::text::{guest_text, stored};
 
 /// Imports rows of about 8 kB each into `shop`. Returns the error if they are refused.
@@ -47,12 +48,8 @@ fn deleted_rows_give_their_disk_back_without_further_writes() {
 fn idle_instances_and_former_modules_are_freed() {
     let node = Node::temporary(&[]);
     let process = node.process.0.id();
-    // A query fills 60 MiB.
     let module = |byte: u8| {
-        let query = format!(
-            "(drop (memory.grow (i32.const 960)))
-            (memory.fill (i32.const 131072) (i32.const {byte}) (i32.const 62914560)) (call $ok)"
-        );
+        let query = filling(byte);
         write_file(node.directory(), &format!("{byte}.wasm"), stored(&guest_text("", "(call $ok)", &query)))
     };
     let machines = ["a", "b", "c", "d"];

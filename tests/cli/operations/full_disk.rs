@@ -4,7 +4,8 @@ use statehouse::Client;
 use statehouse::error::Error;
 
 use super::*;
-use crate::faults::{SmallDisk, occupy, put, value};
+use crate::faults::{put, value};
+use crate::harness::small_disk::{SmallDisk, occupy};
 
 /// Puts keys at about 30 MB a second until they are refused, and returns the reason.
 fn fill(node: &Node, machine: &str) -> String {

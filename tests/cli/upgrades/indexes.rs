@@ -11,8 +11,8 @@ use tokio::runtime::Runtime;
 
 use super::data::DAMAGE;
 use super::{push_copy, run};
-use crate::faults::SmallDisk;
 use crate::harness::process::{Done, Node, Process, assert_has, component, offline, write_file};
+use crate::harness::small_disk::SmallDisk;
 use crate::harness::wait::Wait;
 
 const WAIT: Wait = Wait::up_to(Duration::from_secs(120)).every_ms(100);

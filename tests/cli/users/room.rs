@@ -4,8 +4,8 @@ use serde_json::json;
 
 use super::provider::{Shop, ask, send_as};
 use super::{join, run_as};
-use crate::faults::SmallDisk;
 use crate::harness::process::{Node, component, directory};
+use crate::harness::small_disk::SmallDisk;
 use crate::harness::wait::SOON;
 
 #[test]
