@@ -37,7 +37,7 @@ const END_ROW: &[u8] = b"Tn";
 pub enum Trigger {
     /// An event of a hook. It runs until it has succeeded once.
     Event(u128),
-    /// An occurrence of a schedule. It runs only if the last one is still `previous_ms`.
+    /// An occurrence of a schedule. It runs only if the last one is still `previous_ms`, and not early.
     Occurrence { previous_ms: u64, at_ms: u64 },
 }
 
@@ -111,7 +111,7 @@ impl BatchRun<'_> {
         at_ms: u64,
     ) -> Result<Outcome, Abort> {
         let row = schedule_row(operation.account());
-        if read(self.host_rows().0, &row)? != previous_ms {
+        if read(self.host_rows().0, &row)? != previous_ms || at_ms > self.time_ms {
             return Ok(done());
         }
         let outcome = self.operation(operation)?;

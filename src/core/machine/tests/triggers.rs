@@ -23,10 +23,18 @@ fn an_event_is_remembered_for_its_time_and_then_takes_no_room() {
     assert_eq!(machine.view.rows().filter(|(_, key, _)| key.starts_with(b"T")).count(), 4);
 }
 
+/// Seed 4471 of the system test: after a restore, the leader's estimate of the time was ahead of its log.
+#[test]
+fn an_occurrence_waits_for_its_time() {
+    let mut machine = Stored::created();
+    let trigger = Trigger::Occurrence { previous_ms: 0, at_ms: machine.applied_state.time.0 + 500 };
+    assert_eq!([499, 1, 0].map(|pause_ms| runs(&mut machine, pause_ms, trigger)), [false, true, false]);
+}
+
 #[test]
 fn an_occurrence_runs_only_after_the_one_that_its_leader_has_seen() {
     let mut machine = Stored::created();
     let results = [(0, 10), (0, 10), (20, 30), (10, 20), (0, 10)]
-        .map(|(previous_ms, at_ms)| runs(&mut machine, 0, Trigger::Occurrence { previous_ms, at_ms }));
+        .map(|(previous_ms, at_ms)| runs(&mut machine, 30, Trigger::Occurrence { previous_ms, at_ms }));
     assert_eq!(results, [true, false, false, true, false]);
 }

@@ -116,7 +116,9 @@ impl ScheduleRunner<'_> {
         if self.next(replica, created_ms, now_ms)? != Some(at_ms) {
             return Ok(0);
         }
-        self.run(at_ms, now_ms).await
+        let pause_ms = self.run(at_ms, now_ms).await?;
+        // The log's time can be behind that of queries. The machine has then ignored the occurrence.
+        Ok(pause_ms.max(at_ms.saturating_sub(replica.read_state().applied.time.0)))
     }
 
     /// The next occurrence for the state of this node's replica. `None` while its outbox is paused.
