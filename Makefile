@@ -211,6 +211,7 @@ test-s3: prepare ## back up to a real S3 server (MinIO), and restore from it
 .PHONY: test-disks
 test-disks: prepare ## fill small and large disks, and free them by deleting (as root)
 	$(CARGO_TEST) --test cli -- --ignored full_disk operations::locations
+	SYSTEM_STEPS='full disk' $(CARGO_TEST) --test lockstep system::
 
 .PHONY: test-console
 test-console: prepare ## drive the console in headless Chromium

@@ -1,10 +1,12 @@
-/* Gives a process a wrong clock or a bad disk, when it is loaded before the C library (LD_PRELOAD). The test changes
- * the file HARDWARE_FILE while the process runs. The monotonic clock is not shifted. */
+/* Gives a process a wrong clock, a bad disk or little memory, when it is loaded before the C library (LD_PRELOAD). The
+ * test changes the file HARDWARE_FILE while the process runs. The monotonic clock is not shifted. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
+#include <stdarg.h>
 #include <stdint.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <sys/syscall.h>
 #include <time.h>
@@ -57,4 +59,17 @@ int fsync(int file)
 int fdatasync(int file)
 {
     return sync_by(SYS_fdatasync, file);
+}
+
+/* The file MEMORY_LIMIT_FILE stands in for the limits of the control groups, of either version. */
+int open64(const char *path, int flags, ...)
+{
+    va_list rest;
+    va_start(rest, flags);
+    int mode = (flags & O_CREAT) || (flags & O_TMPFILE) == O_TMPFILE ? va_arg(rest, int) : 0;
+    va_end(rest);
+    const char *limit = getenv("MEMORY_LIMIT_FILE");
+    if (limit != NULL && (strstr(path, "/memory.max") || strstr(path, "/memory.limit_in_bytes")))
+        path = limit;
+    return openat(AT_FDCWD, path, flags, mode);
 }

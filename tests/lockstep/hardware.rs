@@ -1,5 +1,5 @@
-//! Wrong clocks and bad disks, by a library that is loaded before the C library (`LD_PRELOAD`). The program
-//! under test is unchanged.
+//! Wrong clocks, bad disks and little memory, by a library that is loaded before the C library
+//! (`LD_PRELOAD`). The program under test is unchanged.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -38,6 +38,17 @@ impl Hardware {
     /// Makes `command` use the clock and the disk of a node.
     pub fn show(&self, node: usize, command: &mut Command) {
         command.env("LD_PRELOAD", &self.library).env("HARDWARE_FILE", self.file(node));
+        command.envs(
+            Some(self.memory_file(node)).filter(|file| file.exists()).map(|it| ("MEMORY_LIMIT_FILE", it)),
+        );
+    }
+
+    /// Shows a node the limit of a container from its next start on. Nothing enforces the limit.
+    pub fn set_memory(&self, node: usize, bytes_max: Option<u64>) {
+        match bytes_max {
+            Some(bytes) => std::fs::write(self.memory_file(node), bytes.to_string()).expect("writable"),
+            None => std::fs::remove_file(self.memory_file(node)).expect("the node had a limit"),
+        }
     }
 
     pub fn set_clock(&self, node: usize, shift_s: i64) {
@@ -62,6 +73,10 @@ impl Hardware {
     fn write(&self, node: usize, offset: u64, number: i64) {
         let file = File::options().write(true).open(self.file(node)).expect("the node has a file");
         file.write_all_at(&number.to_ne_bytes(), offset).expect("writable");
+    }
+
+    fn memory_file(&self, node: usize) -> PathBuf {
+        self.library.with_extension(format!("{node}.memory"))
     }
 
     fn file(&self, node: usize) -> PathBuf {

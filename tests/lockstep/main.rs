@@ -24,6 +24,9 @@ mod observers;
 mod sessions;
 mod stalled_disk;
 mod system;
+#[path = "../../src/runtime/wasm/testing/text.rs"]
+#[expect(dead_code, reason = "the tests inside the crate use the rest of it")]
+mod text;
 
 use std::collections::BTreeMap;
 use std::fs;

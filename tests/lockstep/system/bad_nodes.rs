@@ -9,7 +9,7 @@ use serde_json::Value;
 use statehouse::id::GroupId;
 
 use super::service::{KEYS, PULSE};
-use super::trial::Trial;
+use super::trial::{Trial, finish};
 use super::{MACHINES, NODES_MAX, System, WAIT};
 use crate::hardware::Disk;
 use crate::harness::damage::{damage_hash, files_with, flip_bit};
@@ -39,7 +39,19 @@ fn impair_disk(system: &mut System, disk: Disk, words: &str) {
     trial.system.operator.run(&upgrade);
     let address = trial.system.cluster.http_address(trial.node);
     WAIT.until("probes and alerts see it", || {
-        page(&address, "/readyz").0 == 503 && page(&address, "/metrics").1.contains("statehouse_disk_slow 1")
+        // The metric's help text also begins with "1".
+        let is_slow = page(&address, "/metrics").1.lines().any(|line| line == "statehouse_disk_slow 1");
+        is_slow && page(&address, "/readyz").0 == 503
+    });
+    let push = ["--timeout", "20s", "module", "push", &trial.new_module()];
+    WAIT.until("the node refuses administrative changes", || {
+        trial
+            .system
+            .cluster
+            .process(trial.node)
+            .run(push)
+            .stderr
+            .contains("the disk of this node is too slow")
     });
     trial.system.cluster.hardware().set_disk(trial.node, Disk::Sound);
     trial.end();
@@ -80,7 +92,7 @@ pub fn flip_bits(system: &mut System) {
     let (hits_all, node) = (trial.system.one_in(2), trial.node);
     // Only a scrub reads a module that no machine uses.
     let unused = trial.new_module();
-    call(&trial, &["module", "push", &unused]);
+    trial.call(&["module", "push", &unused]);
     let cluster = &mut trial.system.cluster;
     let data = cluster.data(node).clone();
     cluster.stop(node);
@@ -106,6 +118,18 @@ pub fn flip_bits(system: &mut System) {
     trial.end();
 }
 
+/// Damages the modules of a running node. Its scrub may heal them before `machine verify` looks.
+pub fn verify_damage(system: &mut System) {
+    let trial = Trial::begin(system);
+    let modules = files_with(&trial.system.cluster.data(trial.node).join("modules"), "wasm");
+    WAIT.until("verify finds the damage", || {
+        modules.iter().filter(|module| module.exists()).for_each(|module| fs::write(module, "").unwrap());
+        let done = trial.system.operator.attempt(&format!("machine verify {PULSE}"));
+        done.code == 1 && done.text().contains("damaged")
+    });
+    trial.end();
+}
+
 /// The leader has computed another state than its followers, as with bad memory.
 pub fn diverge_leader(system: &mut System) {
     let mut trial = Trial::begin(system);
@@ -124,6 +148,9 @@ pub fn diverge_leader(system: &mut System) {
         problems.iter().filter(is_of_halt).map(|problem| &problem["node"]).eq([&name])
     });
     trial.expect("halted", "`statehouse machine reseed`");
+    let client = trial.client_from(node);
+    let answer = finish(async { client.live(PULSE).subscribe("count", None).next().await });
+    assert!(matches!(answer, Some(Ok(_))), "a new subscriber has not left the halted replica: {answer:?}");
     trial.system.operator.run(&format!("machine reseed {PULSE} --node {name}"));
     trial.end();
 }
@@ -146,18 +173,10 @@ pub fn start_stale_copy(system: &mut System) {
 
 /// How many seconds the clients' machine is ahead of the test's clock.
 fn ahead_s(trial: &Trial) -> i64 {
-    call(trial, &["apply", PULSE, "note now"]);
-    let log = call(trial, &["query", PULSE, "log"]);
+    trial.call(&["apply", PULSE, "note now"]);
+    let log = trial.call(&["query", PULSE, "log"]);
     let time_ms: i64 = log.rsplit_once("at=").and_then(|(_, time)| time.trim().parse().ok()).expect(&log);
     time_ms / 1_000 - SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() as i64
-}
-
-fn call(trial: &Trial, arguments: &[&str]) -> String {
-    WAIT.until_ok(&arguments.join(" "), || {
-        let done = trial.system.cluster.process(trial.node).command(arguments).output().unwrap();
-        let [stdout, stderr] = [done.stdout, done.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
-        if done.status.success() { Ok(stdout) } else { Err(stderr) }
-    })
 }
 
 /// The node starts with a clock that is a year wrong, and comes to lead.
@@ -165,16 +184,14 @@ pub fn wrong_clock(system: &mut System) {
     let mut trial = Trial::begin(system);
     let (node, by_s) = (trial.node, trial.system.random.pick(&[YEAR_S, YEAR_S, YEAR_S, -YEAR_S]));
     let set_timer = ["apply", PULSE, "after 2592000000 note early", "--idempotency-key", "timer"];
-    let timer = call(&trial, &set_timer);
+    let timer = trial.call(&set_timer);
     trial.system.cluster.stop(node);
     trial.system.cluster.hardware().step_clock(node, by_s);
     trial.system.cluster.begin(&[node]);
     trial.lead();
     trial.expect("clock", if by_s > 0 { "differs by +3153" } else { "differs by -3153" });
-    assert_eq!(call(&trial, &set_timer), timer, "the key was forgotten");
-    assert!(
-        ahead_s(&trial).abs() < CLOCK_ERROR_S && !call(&trial, &["query", PULSE, "log"]).contains("early")
-    );
+    assert_eq!(trial.call(&set_timer), timer, "the key was forgotten");
+    assert!(ahead_s(&trial).abs() < CLOCK_ERROR_S && !trial.call(&["query", PULSE, "log"]).contains("early"));
     trial.system.cluster.hardware().step_clock(node, -by_s);
     trial.end();
 }
@@ -186,16 +203,16 @@ pub fn step_all_clocks(system: &mut System) {
     let step = |system: &System, by_s| {
         (0..NODES_MAX).for_each(|node| system.cluster.hardware().step_clock(node, by_s))
     };
-    let has_fired = |trial: &Trial, word| call(trial, &["query", PULSE, "log"]).contains(word);
+    let has_fired = |trial: &Trial, word| trial.call(&["query", PULSE, "log"]).contains(word);
     let (granted, lease) =
-        (Instant::now(), call(&trial, &["lease", "grant", "--ttl", "1h", "--machine", KEYS]));
+        (Instant::now(), trial.call(&["lease", "grant", "--ttl", "1h", "--machine", KEYS]));
     let check_lease = |trial: &mut Trial| {
         let shown = trial.system.operator.run(&format!("lease show {lease} --machine {KEYS}"));
         let left = Duration::from_millis(shown["remaining_ms"].as_u64().expect("a number"));
         let hour = Duration::from_secs(HOUR_S as u64);
         assert!(left <= hour && left + granted.elapsed() + Duration::from_secs(5) >= hour, "{shown}");
     };
-    call(&trial, &["apply", PULSE, "after 3600000 note overdue"]);
+    trial.call(&["apply", PULSE, "after 3600000 note overdue"]);
     // The other schedules run ahead, and may then have no occurrences left for the later steps.
     let switch_outboxes = |system: &mut System, verb: &str| {
         for machine in &MACHINES[..2] {
@@ -215,7 +232,7 @@ pub fn step_all_clocks(system: &mut System) {
     let preview = trial.system.operator.run("machine rewind --all --dry-run");
     assert_eq!(preview["machines"].as_array().map(Vec::len), Some(MACHINES.len() + 2), "{preview}");
     assert!(ahead_s(&trial) > HOUR_S, "the preview has changed the time");
-    call(&trial, &["apply", PULSE, "after 3000 note moved"]);
+    trial.call(&["apply", PULSE, "after 3000 note moved"]);
     trial.system.operator.change("machine rewind --all --yes");
     WAIT.until("a timer from the future fires", || has_fired(&trial, "moved"));
     assert!(ahead_s(&trial).abs() < CLOCK_ERROR_S);

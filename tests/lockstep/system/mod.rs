@@ -6,20 +6,24 @@
 //!
 //!     make test-system SYSTEM_MINUTES=60 SYSTEM_SEED=7
 //!
-//! continues for that time, by default with a new seed. `SYSTEM_STEPS=restore,kill` selects steps by parts of
-//! their names. The seed determines the steps and their choices; the timing is up to the operating system.
+//! continues for that time, with the [`FURTHER_STEPS`] and by default a new seed. `SYSTEM_STEPS=restore,kill`
+//! selects steps by parts of their names. The seed determines the steps and their choices; the timing is up
+//! to the operating system.
 //!
 //! To add a feature, write a function like those in `remedies`, and list it in [`STEPS`].
 //!
 //! # Layout
 //! - `customers` send orders, `provider` receives payments, and `operator` runs the command line
-//! - `outages`, `bad_nodes`, `membership`, `remedies`, `tables` and `schemas` have the steps
+//! - `outages`, `bad_nodes`, `aging`, `freshness`, `membership`, `remedies`, `tables` and `schemas` have
+//!   steps
 //! - `trial` checks during a fault that `doctor` tells the truth, and `service` that all clients go on
 //! - `audit` compares the machines' books with the records of the customers and the provider
 
+mod aging;
 mod audit;
 mod bad_nodes;
 mod customers;
+mod freshness;
 mod membership;
 mod operator;
 mod outages;
@@ -81,6 +85,17 @@ const STEPS: &[Step] = &[
     ("bad node: lost packets", bad_nodes::lose_packets),
     ("bad node: frozen", bad_nodes::freeze_leader),
 ];
+
+/// Steps that `make test` leaves out, because they compare times or wait for long.
+const FURTHER_STEPS: &[Step] = &[
+    ("bad node: damage while running", bad_nodes::verify_damage),
+    ("fresh answers", freshness::check_answers),
+    ("aging: idle instances", aging::free_memory),
+    ("aging: deleted rows", aging::delete_rows),
+];
+
+/// It mounts a file system, so it is taken only by its whole name: `make test-disks`.
+const FULL_DISK: Step = ("full disk", aging::fill_disk);
 
 /// The seed of `make test`. It found an archive that ended where a former leader had applied the log.
 const SEED: u64 = 197_103;
@@ -249,7 +264,11 @@ async fn the_total_is_exact_or_differs_as_announced() {
     let minutes = from_environment("SYSTEM_MINUTES").unwrap_or(0);
     let parts = std::env::var("SYSTEM_STEPS").unwrap_or_default();
     let mut steps = STEPS.to_vec();
+    if minutes > 0 || !parts.is_empty() {
+        steps.extend(FURTHER_STEPS);
+    }
     steps.retain(|(name, _)| parts.split(',').any(|part| name.contains(part)));
+    steps.extend(parts.split(',').any(|part| part == FULL_DISK.0).then_some(FULL_DISK));
     assert!(!steps.is_empty(), "SYSTEM_STEPS is {parts:?}, which is part of no step's name");
     let command =
         format!("make test-system SYSTEM_SEED={seed} SYSTEM_MINUTES={minutes} SYSTEM_STEPS='{parts}'");

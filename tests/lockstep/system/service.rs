@@ -89,6 +89,13 @@ impl Witnesses {
         });
     }
 
+    /// Forgets the pauses so far.
+    pub fn excuse_pauses(&self) {
+        for progress in self.shared.clients.lock().values_mut() {
+            (progress.last, progress.longest_pause) = (Instant::now(), Duration::ZERO);
+        }
+    }
+
     /// The longest pause of each client. Fails if one is beyond the bound.
     pub fn longest_pauses(&mut self) -> Vec<(&'static str, Duration)> {
         assert!(self.tasks.try_join_next().is_none(), "a client has failed");

@@ -4,12 +4,15 @@
 use std::time::Duration;
 
 use serde_json::Value;
+use statehouse::Client;
 
 use super::operator::items;
 use super::service::{KEYS, PULSE, Witnesses};
 use super::{MACHINES, System, WAIT, outages};
+use crate::cluster::{Cluster, WAIT_TIMEOUT};
 use crate::from_environment;
 use crate::harness::process::{component, write_file};
+use crate::text::{guest_text, stored};
 
 /// The default bound on a client's pauses. `make test` shares the computer with other tests.
 const PAUSE_SECONDS_MAX: u64 = 40;
@@ -23,6 +26,19 @@ pub struct Trial<'s> {
     /// The node that is to fail, and its name.
     pub node: usize,
     pub name: String,
+    machines: Vec<&'static str>,
+}
+
+/// Waits for a client's calls within a step.
+pub fn finish<T>(calls: impl Future<Output = T>) -> T {
+    let bounded = async { tokio::time::timeout(WAIT_TIMEOUT, calls).await.expect("the calls end") };
+    tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(bounded))
+}
+
+fn create(system: &mut System, machine: &str, module: &str) {
+    let replicas = system.cluster.running().len();
+    let create = format!("machine create {machine} --module {module} --replicas {replicas}");
+    system.operator.run_unless(&create, &["ALREADY_EXISTS"]);
 }
 
 impl Trial<'_> {
@@ -30,8 +46,7 @@ impl Trial<'_> {
     pub fn begin(system: &mut System) -> Trial<'_> {
         let running = system.cluster.running();
         for (machine, module) in [(PULSE, component("courier")), (KEYS, "builtin:kv".into())] {
-            let create = format!("machine create {machine} --module {module} --replicas {}", running.len());
-            system.operator.run_unless(&create, &["ALREADY_EXISTS"]);
+            create(system, machine, &module);
         }
         let members = system.operator.run("member list");
         let votes = |node: &usize| {
@@ -48,7 +63,7 @@ impl Trial<'_> {
             .for_each(|machine| drop(system.operator.run(&format!("machine verify {machine}"))));
         let (witnesses, name) = (Witnesses::start(&addresses, bound), system.cluster.name(node).to_owned());
         system.avoid(&[node]);
-        let mut trial = Trial { system, witnesses, node, name };
+        let mut trial = Trial { system, witnesses, node, name, machines: vec![PULSE, KEYS] };
         trial.lead();
         trial
     }
@@ -69,6 +84,41 @@ impl Trial<'_> {
             [&std::fs::read(component("courier")).expect("it is committed"), &[0, 9, 8][..], name.as_bytes()]
                 .concat();
         write_file(&self.system.directory, "courier.wasm", bytes)
+    }
+
+    /// Creates a machine with a replica on each node. It is deleted at the end.
+    pub fn create(&mut self, machine: &'static str, module: &str) {
+        create(self.system, machine, module);
+        self.system.operator.run(&format!("machine verify {machine}"));
+        self.machines.push(machine);
+    }
+
+    /// Writes a module with this query, and returns its path.
+    pub fn module_with(&self, name: &str, query: &str) -> String {
+        write_file(&self.system.directory, name, stored(&guest_text("", "(call $ok)", query)))
+    }
+
+    /// Runs a command at the node until it succeeds.
+    pub fn call(&self, arguments: &[&str]) -> String {
+        WAIT.until_ok(&arguments.join(" "), || {
+            let done = self.system.cluster.process(self.node).command(arguments).output().unwrap();
+            let [stdout, stderr] = [done.stdout, done.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+            if done.status.success() { Ok(stdout) } else { Err(stderr) }
+        })
+    }
+
+    /// A client of all running nodes, which tries one of them first.
+    pub fn client_from(&self, first: usize) -> Client {
+        let others = self.system.cluster.running().into_iter().filter(|&other| other != first);
+        Client::new([first].into_iter().chain(others).map(|node| self.system.cluster.address(node))).unwrap()
+    }
+
+    /// Stops the node, changes something, and starts it again.
+    pub fn restart<T>(&mut self, change: impl FnOnce(&Cluster) -> T) -> T {
+        self.system.cluster.stop(self.node);
+        let changed = change(&self.system.cluster);
+        self.system.cluster.begin(&[self.node]);
+        changed
     }
 
     /// The other running nodes.
@@ -108,7 +158,7 @@ impl Trial<'_> {
     /// Starts stopped nodes and heals the links. Then all replicas must be intact, and `doctor` quiet.
     pub fn end(mut self) {
         outages::repair(self.system);
-        for machine in MACHINES.into_iter().chain([PULSE, KEYS]) {
+        for machine in MACHINES.into_iter().chain(self.machines.clone()) {
             self.system.operator.run(&format!("machine verify {machine}"));
         }
         let is_left = |problem: &Value| CHECKS.iter().any(|check| problem["check"] == *check);
@@ -119,7 +169,7 @@ impl Trial<'_> {
             self.system.counts.raise(&event, pause.as_millis() as i64);
         }
         drop(self.witnesses);
-        for machine in [PULSE, KEYS] {
+        for machine in self.machines {
             self.system.operator.run_unless(&format!("machine delete {machine}"), &["NOT_FOUND"]);
         }
     }
