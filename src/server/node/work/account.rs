@@ -16,6 +16,8 @@ const RECENT_NS: f64 = 1e9;
 const REPORTED_NS: f64 = 30e9;
 /// The recent work of a heavy account: a steady tenth of a core.
 const HEAVY_NS: u64 = 100 * MS_NS;
+/// Work far below this hardly changes an account's rank.
+const RANKED_NS: f64 = 20e6;
 /// The work of a call outside its guest.
 const CALL_NS: u64 = 50_000;
 /// How long a light account counts as active, and the longest rest of a heavy one.
@@ -109,10 +111,10 @@ impl WorkAccount {
             && self.is_heavy()
     }
 
-    /// Its rank in a queue: the time at which its work will have faded to a millisecond. So later arrivals
-    /// overtake a waiter for only a few seconds.
+    /// Its rank in a queue: the time at which its work will have faded to [`RANKED_NS`]. So later
+    /// arrivals overtake a heavy waiter for only a few seconds, and a light one for a fraction of a second.
     pub(super) fn rank(&self) -> u64 {
-        self.now_ns() + ((self.recent_ns() as f64 / MS_NS as f64).ln_1p() * RECENT_NS) as u64
+        self.now_ns() + ((self.recent_ns() as f64 / RANKED_NS).ln_1p() * RECENT_NS) as u64
     }
 
     /// The time for which it has to rest before its next call.
@@ -159,6 +161,19 @@ mod tests {
     use crate::id::GroupId;
     use crate::node::work::WorkAccounts;
     use crate::time::Clock;
+
+    /// On an overloaded node, one earlier query of 2 ms made a user wait for over a second.
+    #[test]
+    fn only_much_work_moves_an_account_far_back_in_a_queue() {
+        let accounts = WorkAccounts::new(Clock::start());
+        let delay_ms = |name, work_ns| {
+            let account = accounts.named(name);
+            account.charge(WorkKind::Query, work_ns);
+            account.rank().saturating_sub(account.now_ns()) / MS_NS
+        };
+        assert!(delay_ms("light", 2 * MS_NS) < 150);
+        assert!(delay_ms("heavy", 10 * HEAVY_NS) > 2_000);
+    }
 
     #[tokio::test]
     async fn a_heavy_account_gives_way_however_long_a_light_command_has_waited() {
