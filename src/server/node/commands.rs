@@ -4,6 +4,7 @@
 //! would ignore it, and apply a repetition again. The same holds for the fingerprint that goes with a key.
 
 mod crashes;
+mod lagging;
 mod samples;
 mod strangers;
 
@@ -162,7 +163,16 @@ impl Commands {
         let mut answered = Err(Error::NotLeader { leader: None });
         let is_elsewhere = || found.is_read_elsewhere() || self.router.yields(found.record.group());
         if !is_elsewhere() {
-            answered = self.query_open(requester, found.clone(), request.clone(), consistency).await;
+            let here = self.query_open(requester, found.clone(), request.clone(), consistency);
+            answered = match found.replica() {
+                Some(replica)
+                    if !replica.is_leader() && !matches!(consistency, Consistency::Local { .. }) =>
+                {
+                    let asked = (requester, &request, consistency);
+                    Box::pin(self.query_follower(here, (&found.record, replica), asked)).await
+                }
+                _ => here.await,
+            };
         }
         // Also if that has begun during the query, or if a file of this node is damaged.
         let is_local = |why: &Error| {

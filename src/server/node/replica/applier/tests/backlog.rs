@@ -8,6 +8,7 @@ use statehouse_internal_client::diagnosis::Diagnosis;
 use super::{Rig, command, entry, until};
 use crate::catalog::BalanceSettings;
 use crate::id::{Index, Term};
+use crate::messages::Consistency;
 use crate::node::replica::Replica;
 use crate::node::replica::backlog::BYTES_MAX;
 use crate::node::replica::workers::fairness::Fairness;
@@ -94,6 +95,23 @@ async fn a_follower_with_a_full_backlog_takes_no_entries_stops_no_majority_and_r
     let last = add().await;
     drop(release);
     until("it catches up", async || replica.read_state().applied.index >= last && problem().is_empty()).await;
+    for rig in &rigs {
+        rig.node.shutdown().await;
+    }
+}
+
+/// After a restart or during an import, such queries waited for ten seconds, and then failed.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_lags_lets_the_leader_answer_all_but_local_queries() {
+    let rigs = Rig::three("courier").await;
+    let (slow, replica) = (&rigs[2].node, rigs[2].machine().0);
+    let local = Consistency::Local { min_index: replica.read_state().applied.index };
+    let release = block_applier(&replica).await;
+    let index = rigs[0].node.apply("m", "add 1".into()).await.unwrap().index;
+    assert!(slow.query("m", "count".into(), Consistency::Linearizable).await.unwrap().index >= index);
+    assert!(slow.query("m", "count".into(), local).await.unwrap().index < index);
+
+    drop(release);
     for rig in &rigs {
         rig.node.shutdown().await;
     }
