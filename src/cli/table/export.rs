@@ -189,10 +189,10 @@ pub(super) fn encode(
         return Ok(lines.into_bytes());
     }
     let mark = mark.filter(|mark| mark.is_needed()).map(|mark| mark.to_column());
-    let mut writer = csv::Writer::from_writer(Vec::new());
+    let mut writer = csv::WriterBuilder::new().quote_style(csv::QuoteStyle::Never).from_writer(Vec::new());
     if is_first {
         let names = columns.all.iter().map(|column| &column.name).chain(&mark);
-        writer.write_record(names.map(|name| formulas::escape(name)))?;
+        writer.write_record(names.map(|name| quoted(formulas::escape(name))))?;
     }
     for row in rows {
         let cells = columns.all.iter().zip(columns.split(&row.key, &row.value).map_err(Error::Invalid)?);
@@ -200,11 +200,19 @@ pub(super) fn encode(
             None => String::new(),
             Some(text) if text.is_empty() && !column.is_optional && at >= columns.key_parts => String::new(),
             Some(text) if column.is_number() && text != "-Infinity" => text.into_owned(),
-            Some(text) => formulas::escape(&text),
+            Some(text) => quoted(formulas::escape(&text)),
         });
         writer.write_record(cells.chain(mark.as_ref().map(|_| String::new())))?;
     }
     Ok(writer.into_inner()?)
+}
+
+/// Adds the quotes that a cell needs. The library's own rule lacks the text `\N`, which is none in `COPY`.
+fn quoted(cell: String) -> String {
+    match cell.contains([',', '"', '\r', '\n']) || cell == r"\N" {
+        true => format!("\"{}\"", cell.replace('"', "\"\"")),
+        false => cell,
+    }
 }
 
 /// Standard output, a device or a pipe, or a temporary file beside the requested one.

@@ -13,9 +13,11 @@ pub fn notice(text: impl std::fmt::Display) {
     let _ = writeln!(io::stderr().lock(), "{text}");
 }
 
-/// Escapes text but keeps its lines.
+/// Escapes a message but keeps its lines. Its backslashes stay too, because users copy remedies from it.
 pub fn printable_lines(text: &str) -> String {
-    text.lines().map(|line| printable(line.as_bytes())).collect::<Vec<_>>().join("\n")
+    let escape =
+        |line: &str| Vec::from_iter(line.split('\\').map(|part| printable(part.as_bytes()))).join("\\");
+    Vec::from_iter(text.lines().map(escape)).join("\n")
 }
 
 /// Returns the guest's answer.

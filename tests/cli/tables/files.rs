@@ -28,6 +28,7 @@ fn an_import_writes_nothing_unless_the_whole_file_fits_the_table() {
     piped(&node, "import lots --ignore key --first-id 2", &new).failed(2, &["a different row"]);
     piped(&node, "import lots --ignore code", table(&node, "export lots").ok())
         .failed(2, &["lose its `code`"]);
+    piped(&node, "import notes", "key.1,key.2,value\na,1,\\N\n").failed(2, &[r"add --null '\N',"]);
     piped(&node, "import notes", r#"{"key":[1,"2"],"value":"x"}"#).ok();
     assert_has(table(&node, "export notes").ok(), &[r#"["1",2]"#]);
     piped(&node, "import lots --dry-run", &new).ok();

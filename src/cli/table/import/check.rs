@@ -383,7 +383,8 @@ impl<'a> FileCheck<'a> {
             return (!is_same_value(&live.value, &new.value)).then(|| {
                 format!(
                     "the table has a different row with the key {key}: choose a --first-id above its last \
-                     key, which `statehouse table rows --reverse` shows"
+                     key, which `statehouse table rows --reverse` shows. If clients insert rows, leave a gap \
+                     for all that they add until the file is checked, such as 100000"
                 )
             });
         }

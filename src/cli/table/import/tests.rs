@@ -275,7 +275,7 @@ fn collections_are_read_in_the_notations_of_postgres_and_python() {
 }
 
 /// Pieces of text that mean something to CSV, JSON or a spreadsheet, between bars.
-const PIECES: &str = "=x|+x|-x|@x|'|\"| |\t|\r|\n|,|;|\\|{|é|\u{feff}|\0|null|key|value|sep=|1.234";
+const PIECES: &str = "=x|+x|-x|@x|'|\"| |\t|\r|\n|,|;|\\|{|é|\u{feff}|\0|null|\\N|key|value|sep=|1.234";
 /// Types with some of their values.
 const SAMPLES: [(&str, &[&str]); 11] = [
     ("\"s64\"", &["-9223372036854775808", "0", "1000"]),
