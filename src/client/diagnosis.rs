@@ -93,7 +93,8 @@ fn examine(nodes: &[NodeOverview], outdated_machines: &[String]) -> Vec<Finding>
             }
             Ok(_) => {}
         }
-        if let Some(lag) = lag(node, nodes).filter(|lag| *lag > LAG_ENTRIES_MAX) {
+        // A new leader takes a node that has not answered it for one without any entries.
+        if let Some(lag) = lag(node, nodes).filter(|lag| *lag > LAG_ENTRIES_MAX && node.report.is_ok()) {
             warn(name, "lag", format!("it is {lag} entries behind: check its disk, processor and network"));
         }
     }

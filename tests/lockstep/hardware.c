@@ -14,7 +14,7 @@
 
 struct hardware {
     int64_t shift_s;
-    /* A sync takes this long. If it is negative, a sync fails. */
+    /* A sync takes this long. With -1 it fails, and with -2 the disk stalls for 1.3 s of every 2 s. */
     int64_t sync_ms;
 };
 
@@ -45,7 +45,12 @@ static int sync_by(long call, int file)
 {
     for (int64_t waited_ms = 0; waited_ms < present->sync_ms; waited_ms += 20)
         usleep(20 * 1000);
-    if (present->sync_ms >= 0)
+    for (struct timespec now; present->sync_ms == -2; usleep(20 * 1000)) {
+        clock_gettime(CLOCK_MONOTONIC, &now);
+        if (now.tv_sec % 2 * 1000 + now.tv_nsec / 1000000 >= 1300)
+            break;
+    }
+    if (present->sync_ms != -1)
         return (int)syscall(call, file);
     errno = EIO;
     return -1;

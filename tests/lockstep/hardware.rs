@@ -12,6 +12,7 @@ pub enum Disk {
     Sound,
     SlowMs(i64),
     Stalled,
+    StalledAtTimes,
     Failing,
 }
 
@@ -66,6 +67,7 @@ impl Hardware {
             Disk::SlowMs(sync_ms) => sync_ms,
             Disk::Stalled => i64::MAX,
             Disk::Failing => -1,
+            Disk::StalledAtTimes => -2,
         };
         self.write(node, 8, sync_ms);
     }

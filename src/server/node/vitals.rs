@@ -17,6 +17,9 @@ use crate::storage::log::DiskSpeed;
 pub const SLOW_SYNC_MS: u64 = 250;
 const SLOW_PENDING_MS: u64 = 1_500;
 
+/// With this many long syncs lately, a disk stalls *at times*, however quick the syncs between them are.
+pub const LONG_SYNCS_MIN: u32 = 3;
+
 /// A write that takes this long fails the node's checks, whatever the other disks do.
 pub const STALLED_MS: u64 = 3_000;
 
@@ -141,8 +144,12 @@ impl Vitals {
     pub fn judge_disk(&self, speed: DiskSpeed) -> Option<bool> {
         let own_ms =
             speed.sync_ms.max(if speed.pending_ms >= SLOW_PENDING_MS { speed.pending_ms } else { 0 });
-        let faster = self.answering(|other| !other.is_slow && other.sync_ms * SPEED_FACTOR <= own_ms).len();
-        let is_slow = own_ms >= SLOW_SYNC_MS && 2 * faster > self.peers.lock().len() + 1;
+        let is_faster = |other: &NodeVitals| {
+            own_ms >= SLOW_SYNC_MS && other.sync_ms * SPEED_FACTOR <= own_ms
+                || speed.long_syncs >= LONG_SYNCS_MIN && !other.has_long_syncs && other.sync_ms < SLOW_SYNC_MS
+        };
+        let faster = self.answering(|other| !other.is_slow && is_faster(other)).len();
+        let is_slow = 2 * faster > self.peers.lock().len() + 1;
         let mut rounds = self.contrary_rounds.lock();
         *rounds = if is_slow == self.is_slow() { 0 } else { *rounds + 1 };
         (*rounds >= if is_slow { SLOW_ROUNDS } else { RECOVERY_ROUNDS }).then(|| {
@@ -190,6 +197,19 @@ mod tests {
         {
             assert!(!is_slow_after(&beside(others), 20, 1_000, 0), "{others:?}");
         }
+    }
+
+    #[test]
+    fn a_disk_that_stalls_at_times_is_slow_unless_others_do_too() {
+        let is_slow = |long_syncs, others: [bool; 2]| {
+            let answer =
+                |has_long_syncs| Probe::Answered(NodeVitals { has_long_syncs, ..Default::default() }, 1);
+            let vitals = Vitals::default();
+            vitals.record((1..).map(NodeId).zip(others.map(answer)).collect());
+            (0..SLOW_ROUNDS)
+                .any(|_| vitals.judge_disk(DiskSpeed { long_syncs, ..Default::default() }).is_some())
+        };
+        assert!(is_slow(3, [false, false]) && !is_slow(2, [false, false]) && !is_slow(3, [false, true]));
     }
 
     #[test]

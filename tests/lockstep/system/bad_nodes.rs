@@ -1,7 +1,8 @@
 //! Steps in which a leader half works: its disk, its clock or its links are bad.
 
 use std::fs;
-use std::process::Command;
+use std::io::read_to_string;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rustix::process::Signal;
@@ -9,12 +10,15 @@ use serde_json::Value;
 use statehouse::id::GroupId;
 
 use super::service::{KEYS, PULSE};
-use super::trial::{Trial, finish};
+use super::trial::{Trial, choose_voter, create, finish};
 use super::{MACHINES, NODES_MAX, System, WAIT};
+use crate::cluster::{MACHINE, WAIT_TIMEOUT};
 use crate::hardware::Disk;
 use crate::harness::damage::{damage_hash, files_with, flip_bit};
-use crate::harness::process::{assert_has, page};
+use crate::harness::process::{Process, assert_has, component, page, wait_or_kill};
+use crate::harness::wait::Wait;
 use crate::links::Cut;
+use crate::stalled_disk::check_revoked_right;
 
 const HOUR_S: i64 = 3_600;
 const YEAR_S: i64 = 365 * 24 * HOUR_S;
@@ -22,12 +26,19 @@ const YEAR_S: i64 = 365 * 24 * HOUR_S;
 /// The clocks of sound nodes are closer than this to the test's, with the time that a command takes.
 const CLOCK_ERROR_S: i64 = 300;
 
+/// Half the interval of a node's search for missing modules.
+const MODULE_HEALING: Duration = Duration::from_secs(15);
+
 pub fn stall_disk(system: &mut System) {
     impair_disk(system, Disk::Stalled, "has stalled");
 }
 
 pub fn slow_disk(system: &mut System) {
     impair_disk(system, Disk::SlowMs(1_000), "too slow");
+}
+
+pub fn stall_disk_at_times(system: &mut System) {
+    impair_disk(system, Disk::StalledAtTimes, "too slow");
 }
 
 fn impair_disk(system: &mut System, disk: Disk, words: &str) {
@@ -43,18 +54,25 @@ fn impair_disk(system: &mut System, disk: Disk, words: &str) {
         let is_slow = page(&address, "/metrics").1.lines().any(|line| line == "statehouse_disk_slow 1");
         is_slow && page(&address, "/readyz").0 == 503
     });
-    let push = ["--timeout", "20s", "module", "push", &trial.new_module()];
+    let module = trial.new_module();
     WAIT.until("the node refuses administrative changes", || {
-        trial
-            .system
-            .cluster
-            .process(trial.node)
-            .run(push)
-            .stderr
-            .contains("the disk of this node is too slow")
+        let mut push = trial.system.cluster.process(trial.node).command(["module", "push", &module]);
+        let mut push = Process::spawn(push.stdout(Stdio::null()).stderr(Stdio::piped()));
+        assert!(wait_or_kill(&mut push.0, WAIT_TIMEOUT).is_some(), "a push waits for the node's disk");
+        read_to_string(push.0.stderr.take().unwrap()).unwrap().contains("the disk of this node is too slow")
     });
     trial.system.cluster.hardware().set_disk(trial.node, Disk::Sound);
     trial.end();
+}
+
+/// The customers have no tokens, so they rest.
+pub fn revoke_right(system: &mut System) {
+    system.drain();
+    create(system, MACHINE, "builtin:kv");
+    let stalled = choose_voter(system);
+    let sound = system.cluster.running().into_iter().find(|&node| node != stalled).expect("three run");
+    check_revoked_right(&system.cluster, sound, stalled);
+    system.operator.run_unless(&format!("machine delete {MACHINE}"), &["NOT_FOUND"]);
 }
 
 /// No node is better than the leader, so none gives up its leaderships.
@@ -118,15 +136,21 @@ pub fn flip_bits(system: &mut System) {
     trial.end();
 }
 
-/// Damages the modules of a running node. Its scrub may heal them before `machine verify` looks.
+/// Damages the modules of a running node. Its scrub may heal them before `machine verify` looks. The second
+/// time follows the first healing at once, so the node's periodic search for modules would be too late.
 pub fn verify_damage(system: &mut System) {
     let trial = Trial::begin(system);
     let modules = files_with(&trial.system.cluster.data(trial.node).join("modules"), "wasm");
-    WAIT.until("verify finds the damage", || {
-        modules.iter().filter(|module| module.exists()).for_each(|module| fs::write(module, "").unwrap());
-        let done = trial.system.operator.attempt(&format!("machine verify {PULSE}"));
-        done.code == 1 && done.text().contains("damaged")
-    });
+    let courier = fs::read(component("courier")).ok();
+    let module = modules.iter().find(|module| fs::read(module).ok() == courier).expect("the node has it");
+    for _ in 0..2 {
+        WAIT.until("verify finds the damage", || {
+            fs::write(module, "").unwrap();
+            let done = trial.system.operator.attempt(&format!("machine verify {PULSE}"));
+            done.code == 1 && done.text().contains("damaged")
+        });
+        Wait::up_to(MODULE_HEALING).until("the module is healed", || fs::read(module).ok() == courier);
+    }
     trial.end();
 }
 

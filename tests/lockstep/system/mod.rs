@@ -89,6 +89,8 @@ const STEPS: &[Step] = &[
 /// Steps that `make test` leaves out, because they compare times or wait for long.
 const FURTHER_STEPS: &[Step] = &[
     ("bad node: damage while running", bad_nodes::verify_damage),
+    ("bad node: short stalls", bad_nodes::stall_disk_at_times),
+    ("bad node: revoked right", bad_nodes::revoke_right),
     ("fresh answers", freshness::check_answers),
     ("aging: idle instances", aging::free_memory),
     ("aging: deleted rows", aging::delete_rows),

@@ -35,10 +35,23 @@ pub fn finish<T>(calls: impl Future<Output = T>) -> T {
     tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(bounded))
 }
 
-fn create(system: &mut System, machine: &str, module: &str) {
+/// Creates a machine with a replica on each node.
+pub fn create(system: &mut System, machine: &str, module: &str) {
     let replicas = system.cluster.running().len();
     let create = format!("machine create {machine} --module {module} --replicas {replicas}");
     system.operator.run_unless(&create, &["ALREADY_EXISTS"]);
+}
+
+/// Chooses a voter of the catalog.
+pub fn choose_voter(system: &mut System) -> usize {
+    let members = system.operator.run("member list");
+    let votes = |node: &usize| {
+        items(&members["members"])
+            .iter()
+            .any(|it| it["name"] == system.cluster.name(*node) && it["role"] != "learner")
+    };
+    let voters = Vec::from_iter(system.cluster.running().into_iter().filter(votes));
+    system.random.pick(&voters)
 }
 
 impl Trial<'_> {
@@ -48,13 +61,7 @@ impl Trial<'_> {
         for (machine, module) in [(PULSE, component("courier")), (KEYS, "builtin:kv".into())] {
             create(system, machine, &module);
         }
-        let members = system.operator.run("member list");
-        let votes = |node: &usize| {
-            items(&members["members"])
-                .iter()
-                .any(|it| it["name"] == system.cluster.name(*node) && it["role"] != "learner")
-        };
-        let node = system.random.pick(&Vec::from_iter(running.iter().copied().filter(votes)));
+        let node = choose_voter(system);
         let addresses = Vec::from_iter(running.iter().map(|&node| system.cluster.address(node)));
         let bound =
             Duration::from_secs(from_environment("SYSTEM_PAUSE_SECONDS").unwrap_or(PAUSE_SECONDS_MAX));

@@ -4,6 +4,10 @@ use parking_lot::Mutex;
 
 use crate::time::Clock;
 
+/// A sync is *long* from this duration on, and counts for the second time after its end.
+const LONG_SYNC_MS: u64 = 500;
+const REMEMBERED_MS: u64 = 10_000;
+
 /// The speed of the log's disk, in milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskSpeed {
@@ -15,6 +19,8 @@ pub struct DiskSpeed {
     pub last_ms: u64,
     /// The time since the last write ended; 0 during a write.
     pub idle_ms: u64,
+    /// The syncs of half a second or more in the last ten seconds, up to three.
+    pub long_syncs: u32,
 }
 
 /// Measures the writes of one log.
@@ -29,6 +35,8 @@ struct Times {
     /// When the last write began or ended.
     since_ms: u64,
     syncs_ms: [u64; 3],
+    /// Until when each of the last long syncs counts.
+    long_until_ms: [u64; 3],
 }
 
 impl SyncTimes {
@@ -50,17 +58,22 @@ impl SyncTimes {
     }
 
     pub fn note_sync(&self, took_ns: u64) {
-        let syncs_ms = &mut self.times.lock().syncs_ms;
+        let Times { syncs_ms, long_until_ms, since_ms, .. } = &mut *self.times.lock();
         *syncs_ms = [took_ns / 1_000_000, syncs_ms[0], syncs_ms[1]];
+        if syncs_ms[0] >= LONG_SYNC_MS {
+            *long_until_ms = [*since_ms + REMEMBERED_MS, long_until_ms[0], long_until_ms[1]];
+        }
     }
 
     pub fn speed(&self) -> DiskSpeed {
         let times = self.times.lock();
-        let age_ms = self.clock.elapsed_ns() / 1_000_000 - times.since_ms;
+        let now_ms = self.clock.elapsed_ns() / 1_000_000;
+        let age_ms = now_ms - times.since_ms;
         let (pending_ms, idle_ms) = if times.is_writing { (age_ms, 0) } else { (0, age_ms) };
         DiskSpeed {
             pending_ms,
             idle_ms,
+            long_syncs: times.long_until_ms.iter().filter(|until_ms| now_ms < **until_ms).count() as u32,
             last_ms: times.syncs_ms[0],
             sync_ms: times.syncs_ms.into_iter().min().unwrap_or(0),
         }

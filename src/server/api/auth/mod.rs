@@ -199,19 +199,20 @@ where
                 let answer = async move {
                     node.unless_disk_is_slow(change).await.unwrap_or_else(|why| Ok(refused(why).into_http()))
                 };
-                match entry {
-                    Some(entry) => Either::Right(Box::pin(audit::follow(entry, answer, audit::code_of_call))),
-                    None => Either::Right(Box::pin(answer)),
-                }
+                Either::Right(audited(entry, answer))
+            }
+            Ok(entry)
+                if rights::is_listing(request.uri().path())
+                    && let Err(why) = self.context.node.check_catalog_current() =>
+            {
+                let answer = ready(Ok(refused(why).into_http()));
+                Either::Right(audited(entry, answer))
             }
             Ok(entry) if request.extensions().get().is_some_and(Caller::is_stranger) => {
                 let unsent = UnsentCounter::of(&Caller::of(request.extensions()), &self.context.node);
                 let answer = self.service.call(request);
                 let answer = async { answer.await.map(|it| it.map(|body| unsent.count_frames(body))) };
-                match entry {
-                    Some(entry) => Either::Right(Box::pin(audit::follow(entry, answer, audit::code_of_call))),
-                    None => Either::Right(Box::pin(answer)),
-                }
+                Either::Right(audited(entry, answer))
             }
             Ok(None) => Either::Left(self.service.call(request)),
             Ok(Some(entry)) => {
@@ -220,6 +221,17 @@ where
             }
             Err(refusal) => Either::Right(Box::pin(ready(Ok(Status::from(refusal).into_http())))),
         }
+    }
+}
+
+/// Completes the audit log's entry, if there is one, with the result of a call.
+fn audited(
+    entry: Option<audit::AuditEntry>,
+    answer: impl Future<Output = Result<http::Response<Body>, Infallible>> + Send + 'static,
+) -> BoxFuture<'static, Result<http::Response<Body>, Infallible>> {
+    match entry {
+        Some(entry) => Box::pin(audit::follow(entry, answer, audit::code_of_call)),
+        None => Box::pin(answer),
     }
 }
 

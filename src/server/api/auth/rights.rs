@@ -218,9 +218,18 @@ pub fn of(path: &str) -> Method {
 
 /// Whether a path is that of a change which operators make, and an application's clients do not.
 pub fn is_administrative(path: &str) -> bool {
+    is_for_operators(path) && !of(path).reads
+}
+
+/// Whether a path is that of an operator's read, which a node may answer from its own copy of the catalog.
+pub fn is_listing(path: &str) -> bool {
+    is_for_operators(path) && (path.contains("/List") || path.ends_with("/Get"))
+}
+
+fn is_for_operators(path: &str) -> bool {
     const OF_CLIENTS: [&str; 4] = ["v1.Commands/", "v1.Leases/", "v1.Sessions/", "v1.Users/Login"];
     let Some(name) = path.strip_prefix("/statehouse.") else { return false };
-    !OF_CLIENTS.iter().any(|prefix| name.starts_with(prefix)) && !of(path).reads
+    !OF_CLIENTS.iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// All methods by their paths.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tonic::{Request, Response};
 
 use crate::api::auth::Caller;
-use crate::api::{GrpcResult, ServiceContext};
+use crate::api::{GrpcResult, ServiceContext, refused};
 use crate::proto::convert;
 use crate::proto::v1;
 use crate::proto::v1::nodes_server::Nodes;
@@ -31,6 +31,8 @@ impl Nodes for NodesService {
     }
 
     async fn survey(&self, _request: Request<v1::SurveyRequest>) -> GrpcResult<v1::SurveyResponse> {
+        // A node that has stopped serving reaches no other, and would blame them.
+        self.0.node.check_alive().map_err(refused)?;
         let nodes = self.0.node.survey().await.into_iter().map(Into::into).collect();
         Ok(Response::new(v1::SurveyResponse { nodes }))
     }

@@ -301,6 +301,11 @@ impl Node {
         self.parts.base.lifecycle.creating_first_machine.send_replace(is_creating);
     }
 
+    /// Fails if the node has stopped serving.
+    pub(crate) fn check_alive(&self) -> Result<(), Error> {
+        self.parts.base.lifecycle.check_alive()
+    }
+
     /// Fails until the node knows all machines that clients may expect.
     pub(crate) fn check_started(&self) -> Result<(), Error> {
         self.parts.base.lifecycle.check_started()

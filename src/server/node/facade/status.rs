@@ -61,6 +61,11 @@ impl Node {
         self.parts.router.unless_disk_is_slow(change).await
     }
 
+    /// Fails if this node has stopped serving, or if its slow disk may keep changes from its catalog.
+    pub(crate) fn check_catalog_current(&self) -> Result<(), Error> {
+        self.parts.router.check_catalog_current()
+    }
+
     /// Whether a write to the log has taken `time`, while most other nodes have no such trouble.
     pub(crate) fn has_stalled_alone(&self, time: Duration) -> bool {
         let context = &self.parts.base.context;

@@ -10,7 +10,8 @@ use crate::id::GroupId;
 use crate::messages::HealthCheck;
 use crate::node::cluster_clock::MACHINE_OFFSET_MS_MAX;
 use crate::node::replica::damage::RESTORE;
-use crate::node::vitals::{SLOW_SYNC_MS, STALLED_MS};
+use crate::node::vitals::{LONG_SYNCS_MIN, SLOW_SYNC_MS, STALLED_MS};
+use crate::storage::log::DiskSpeed;
 use crate::storage::state::salvage;
 
 /// A disk that takes longer for a synced write on average causes a warning.
@@ -39,14 +40,16 @@ impl Health {
             return Some(Problem::Failure(why.to_string()));
         }
         // The average alone would outlast a stall by hundreds of writes.
-        let took_ms = self.context.log.disk_speed().sync_ms;
+        let DiskSpeed { sync_ms: took_ms, long_syncs, .. } = self.context.log.disk_speed();
         let average_ms = self.context.metrics.stages.recent_log_write_ns() / 1_000_000;
-        (took_ms >= SLOW_SYNC_MS || took_ms.min(average_ms) > LOG_WRITE_MS_MAX).then(|| {
-            Problem::Warning(format!(
-                "a synced write takes {took_ms} ms, more than {LOG_WRITE_MS_MAX}: give the node an SSD of \
-                 its own"
-            ))
-        })
+        let problem = if took_ms >= SLOW_SYNC_MS || took_ms.min(average_ms) > LOG_WRITE_MS_MAX {
+            format!("a synced write takes {took_ms} ms, more than {LOG_WRITE_MS_MAX}")
+        } else if long_syncs >= LONG_SYNCS_MIN {
+            "a synced write takes over half a second at times".to_owned()
+        } else {
+            return None;
+        };
+        Some(Problem::Warning(format!("{problem}: give the node an SSD of its own")))
     }
 
     pub(super) fn damage(&self) -> Option<Problem> {
@@ -54,7 +57,9 @@ impl Health {
             (self.context.damage.lock().clone(), self.directory.state(), self.catalog.load());
         let name =
             |group: &GroupId| catalog.machine_of(*group).map_or("the catalog", |it| &it.name).to_owned();
-        damage.replicas.retain(|group, _| self.registry.replica_of(*group).is_some());
+        // During a start, the catalog has machines whose replicas are not open yet.
+        let exists = |group| self.registry.replica_of(group).is_some() || catalog.machine_of(group).is_some();
+        damage.replicas.retain(|group, _| exists(*group));
         let mut problems = Vec::from_iter(self.module_cache.damaged().into_values().take(1));
         problems.extend(damage.log.map(|problem| format!("the log is damaged ({problem}). {REPAIR}")));
         problems.extend(damage.state.map(|problem| {

@@ -144,6 +144,12 @@ impl Router {
         }
     }
 
+    /// Fails if other nodes have, or may soon have, a later catalog than this one can apply.
+    pub fn check_catalog_current(&self) -> Result<(), Error> {
+        self.lifecycle.check_alive()?;
+        if self.yields(GroupId::CATALOG) { Err(too_slow()) } else { Ok(()) }
+    }
+
     /// Fails if this node may judge a user by rights that the cluster has revoked.
     pub fn check_rules_current(&self) -> Result<(), Error> {
         if self.context.vitals.is_catalog_stuck.load(Ordering::Relaxed) && self.catalog.has_rules() {

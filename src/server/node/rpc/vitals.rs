@@ -25,4 +25,7 @@ pub struct NodeVitals {
     /// Whether it waits for a moment to restart, because its state is damaged.
     #[prost(bool, tag = "7")]
     pub is_damaged: bool,
+    /// Whether a sync has taken long lately.
+    #[prost(bool, tag = "8")]
+    pub has_long_syncs: bool,
 }

@@ -28,6 +28,7 @@ impl Supervision {
             wall_ms: context.clock.now().wall_ms,
             cluster_ms: context.cluster_clock.now().wall_ms,
             sync_ms: speed.last_ms.max(speed.pending_ms),
+            has_long_syncs: speed.long_syncs > 0,
             is_slow: context.vitals.is_slow(),
             is_starting: self.lifecycle.ready().is_err(),
             is_damaged: context.damage.lock().state.is_some(),
