@@ -30,8 +30,6 @@ class TimestampCodec(EverydayCodec):
     form = re.compile(rf"{_DATE}[Tt ]{_MINUTE}:[0-5][0-9](?:\.[0-9]{{1,9}})?(?:[Zz]|[+-]{_MINUTE})")
 
     def from_text(self, text: str) -> datetime:
-        if text[-1] == "Z":
-            return datetime.fromisoformat(text)
         return datetime.fromisoformat(text.upper()).astimezone(UTC)
 
     def _in_utc(self, value: Any) -> datetime:
