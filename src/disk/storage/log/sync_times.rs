@@ -4,8 +4,9 @@ use parking_lot::Mutex;
 
 use crate::time::Clock;
 
-/// A sync is *long* from this duration on, and counts for the second time after its end.
+/// A sync is *long* from this duration on.
 const LONG_SYNC_MS: u64 = 500;
+/// A long sync counts for this time after its end.
 const REMEMBERED_MS: u64 = 10_000;
 
 /// The speed of the log's disk, in milliseconds.
