@@ -61,6 +61,10 @@ fn impair_disk(system: &mut System, disk: Disk, words: &str) {
         assert!(wait_or_kill(&mut push.0, WAIT_TIMEOUT).is_some(), "a push waits for the node's disk");
         read_to_string(push.0.stderr.take().unwrap()).unwrap().contains("the disk of this node is too slow")
     });
+    Wait::up_to(WAIT_TIMEOUT / 2).until("the node refuses to list its catalog", || {
+        let listed = trial.system.cluster.process(trial.node).run(["--timeout", "3s", "machine", "list"]);
+        listed.stderr.contains("the disk of this node is too slow")
+    });
     trial.system.cluster.hardware().set_disk(trial.node, Disk::Sound);
     trial.end();
 }
