@@ -12,6 +12,7 @@ use super::archive::{archiver, moment, wait_covered};
 use super::*;
 use crate::harness::cluster::lead;
 use crate::harness::process::{channel, write_file};
+use crate::http::wire::send;
 
 /// With these machines, an archiver asks which logs have changed instead of reading each.
 const IDLE_MACHINES: u64 = 17;
@@ -188,6 +189,23 @@ fn a_stop_fails_if_the_archiver_has_lost_its_cluster() {
     WAIT.until("the archiver pauses after its failure", || files(&format!("{location}/locks")).is_empty());
     stopped.signal(Signal::TERM);
     assert_eq!(wait(&mut stopped.0.0).code(), Some(1));
+}
+
+#[test]
+fn a_local_read_waits_for_the_first_input_of_a_new_replica() {
+    let root = directory();
+    let [a, _b, c] = led_by_b(root.path());
+    // Each round has a fair chance that the read comes between the replica's opening and its first entries.
+    for round in 0..24 {
+        let name = format!("new{round}");
+        c.signal(Signal::STOP);
+        a.run(["machine", "create", &name, "--module", "builtin:kv"]).ok();
+        c.signal(Signal::CONT);
+        for _ in 0..20 {
+            let request = format!("POST /v1/machines/{name}/-/query?_consistency=local");
+            send(&c.http, &request, &[], "x").problem(422, "REFUSED", &["malformed kv request"]);
+        }
+    }
 }
 
 #[test]

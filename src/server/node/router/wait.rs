@@ -34,7 +34,14 @@ impl Router {
                 replica.note_time(point, &self.context.clock);
                 Ok(())
             }
-            Consistency::Local { min_index } => self.wait_readable(replica, min_index).await,
+            Consistency::Local { min_index } => {
+                // A new machine is ready before all its replicas have applied their first input.
+                if replica.read_state().applied.module.is_none() {
+                    let point = Box::pin(self.read_point(replica.group, false)).await?;
+                    self.wait_readable(replica, point.index).await?;
+                }
+                self.wait_readable(replica, min_index).await
+            }
         }
     }
 
