@@ -26,7 +26,7 @@ from logins import ISSUER, issue_tokens
 
 COMPONENT = Path(__file__).resolve().parent.parent / "guests/chores/chores.component.wasm"
 LIGHT_USERS = 100
-# A light query is as long as a list of 50 rows in JavaScript, which exceeds the short budget.
+# A light query is as long as a list of 50 rows in JavaScript.
 LIGHT_STEPS = 200_000
 HEAVY_KEY = LIGHT_USERS
 TIMEOUT_S = 20

@@ -144,8 +144,9 @@ pub struct NodeConfig {
     pub compile_seconds_max: u64,
 }
 
-/// Fuel for the first try of a query, which runs on a network thread: about a millisecond.
-pub(super) const SHORT_QUERY_FUEL: u64 = 1_000_000;
+/// Fuel for the first try of a query, which runs on a network thread: a few milliseconds, which suffice
+/// for a page of 20 rows in Python.
+pub(super) const SHORT_QUERY_FUEL: u64 = 4_000_000;
 /// Time limit of a query's first try, for host calls that cost more than their fuel.
 const SHORT_QUERY_TIME: Duration = Duration::from_millis(10);
 

@@ -13,7 +13,7 @@ use crate::users::{join, run_as};
 const PATH: &str = "/v1/machines/chores";
 /// The steps of a call that takes tens of milliseconds, and of one that just exceeds the short budget.
 const SLOW: u32 = 20_000_000;
-const LONG: u32 = 200_000;
+const LONG: u32 = 800_000;
 
 /// A node with the machine `chores`, which everybody may call.
 struct Crowd(Shop);
