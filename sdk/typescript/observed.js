@@ -2,7 +2,7 @@
 
 import { current } from "./call.js";
 import { show } from "./json.js";
-import { binaryOf } from "./native.js";
+import { binaryOf, fingerprint } from "./native.js";
 
 /** @import { Host } from "./call.js" */
 
@@ -39,11 +39,13 @@ export const ASKED_POSITION = {
 };
 
 /**
- * Lists the names and values in an object, at all depths. Calls no getter.
+ * Lists the names and values in an object, at all depths, and the fingerprints of functions. Calls no getter.
  * @param {unknown} value
  * @returns {unknown[]}
  */
 function contents(value, seen = new Set()) {
+  // A new object equals no other.
+  if (typeof value === "function") return [fingerprint(value) ?? {}];
   if (typeof value !== "object" || value === null || seen.has(value)) return [value];
   seen.add(value);
   if (value instanceof Date) return [value.getTime()];
@@ -56,7 +58,8 @@ function contents(value, seen = new Set()) {
 
 /**
  * Declares a function that decides whether the caller has access. If a query looks at its caller only in one such
- * check, all users with the same verdict share the rest of its run. A check that changes its arguments shares nothing.
+ * check, all users with the same verdict share the rest of its run. A check that changes its arguments or a variable
+ * outside it shares nothing.
  * @template {unknown[]} A
  * @param {(...args: A) => boolean} decide
  * @returns {(...args: A) => boolean}
@@ -68,13 +71,13 @@ export function accessCheck(decide) {
     const host = current?.isObserved ? current.host : undefined;
     const known = host && ask(host, "check");
     if (known === "allowed" || known === "denied") return known === "allowed";
-    const before = known === "report" && contents(args);
+    const before = known === "report" && contents([decide, args]);
     const verdict = decide(...args);
     if (typeof verdict !== "boolean") {
       throw new TypeError(`an access check returns true or false, not ${show(verdict)}`);
     }
     if (host && before) {
-      const after = contents(args);
+      const after = contents([decide, args]);
       if (after.length === before.length && after.every((part, at) => Object.is(part, before[at])))
         ask(host, verdict ? "allowed" : "denied");
     }

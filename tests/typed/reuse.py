@@ -14,6 +14,7 @@ from pathlib import Path
 from cluster import TIMEOUT_S, Node, cluster
 
 ROOM = "private?room=0&limit=5"
+PLACES = ["variable", "item", "bytes", "set", "object", "process", "callback"]
 
 
 def get(node: Node, path: str) -> tuple[str, Message]:
@@ -58,15 +59,18 @@ def check_volatile(node: Node, source: str) -> None:
     assert counts(node) == (hits, recordings + 2), (source, counts(node))
 
 
-def check_side_effects(node: Node) -> None:
-    """Access checks that write to a global, and that change their argument in only some states."""
+def check_side_effects(node: Node, places: list[str]) -> None:
+    """Access checks that write to a global, or change one or their argument in only some states."""
 
     def answers(function: str) -> set[bool]:
         return {json.loads(get(node, f"/v1/machines/m/{function}")[0]) for _ in range(4)}
 
-    assert (answers("impure"), answers("filtered")) == ({True}, {False})
+    assert answers("impure") == {True}
+    functions = ["filtered", *(f"flagged?place={place}" for place in places)]
+    assert [function for function in functions if answers(function) != {False}] == []
     node.run("call", "m", "join", 9, "")
-    assert answers("filtered") == {True}
+    wrong = [function for function in functions if answers(function) != {True}]
+    assert not wrong, wrong
 
 
 def check(folder: Path, component: Path) -> None:
@@ -75,4 +79,5 @@ def check(folder: Path, component: Path) -> None:
         check_room(node)
         for source in ("time", "index", "revision", "clock", "elapsed", "random"):
             check_volatile(node, source)
-        check_side_effects(node)
+        # Go's build refuses a check that assigns to a global.
+        check_side_effects(node, [] if component.name.startswith("go-") else PLACES)

@@ -86,6 +86,7 @@ func Check(folder string, testFiles ...string) (Report, error) {
 	s.checkInnerCalls(declarations)
 	s.checkRows(declarations)
 	s.checkOverwrites(declarations)
+	s.checkAccessChecks()
 	return Report{s.mistakes, s.globals(declarations)}, nil
 }
 

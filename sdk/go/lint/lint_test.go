@@ -218,3 +218,23 @@ func TestRowsOfAnIndexAreCheckedToo(t *testing.T) {
 		read + "if sourceID == target { return r, nil }; " + move: false,
 	})
 }
+
+func TestAnAccessCheckMustNotChangeAGlobal(t *testing.T) {
+	const more = "}; var current Row; var admin atomic.Bool; func note() { last = 1 "
+	bodies := map[string]bool{}
+	for body, isMistake := range map[string]bool{
+		"if n > 0 { last = n }":     true,
+		"cache[n]++":                true,
+		"delete(cache, n)":          true,
+		"note()":                    true,
+		"current.add()":             true,
+		"admin.Store(true)":         true,
+		"last := cache[n]; last++":  false,
+		"r := current; r.add()":     false,
+		"admin.Load()":              false,
+		"rows.Contains(view, last)": false,
+	} {
+		bodies["guest.AccessCheck(func(view *guest.View, n int) bool { "+body+"; return true })"+more] = isMistake
+	}
+	wantMistakes(t, "an access check changes the global", bodies)
+}

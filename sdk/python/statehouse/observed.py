@@ -1,11 +1,13 @@
 """Queries whose answers a node may reuse. They get a blank position, and ask for it by reserved keys."""
 
 import functools
+import operator
 from collections.abc import Callable
 from typing import Final, ParamSpec
 
 from .codec import VariantCodec
 from .context import Context, imports
+from .reachable import reachable
 from .values import DeclarationError
 
 P = ParamSpec("P")
@@ -34,15 +36,11 @@ class ObservedContext(Context):
         return int(imports().get(_KEYS[name]) or 0)
 
 
-def _contents(*arguments: object) -> str:
-    return repr([(argument, getattr(argument, "__dict__", None)) for argument in arguments])
-
-
 def access_check(decide: Callable[P, bool]) -> Callable[P, bool]:
     """Declares a function that decides whether the caller has access.
 
     If a query looks at its caller only in one such check, all users with the same verdict share the rest of
-    its run. A check that changes its arguments shares nothing.
+    its run. A check that changes its arguments or a global shares nothing.
     """
     # A closure could assign to a query's variables, which a shared run would miss.
     if "<locals>" in decide.__qualname__:
@@ -53,12 +51,14 @@ def access_check(decide: Callable[P, bool]) -> Callable[P, bool]:
         known = imports().get(b"\0?check") if is_active else None
         if known in (b"allowed", b"denied"):
             return known == b"allowed"
-        before = known == b"report" and _contents(*args, *kwargs.values())
+        before = known == b"report" and reachable(decide, *args, *kwargs.values())
         verdict: object = decide(*args, **kwargs)
         if not isinstance(verdict, bool):
             raise TypeError(f"the access check {decide.__name__} returns True or False, not {verdict!r:.60}")
-        if before and before == _contents(*args, *kwargs.values()):
-            imports().get(b"\0?allowed" if verdict else b"\0?denied")
+        if before:
+            after = reachable(decide, *args, *kwargs.values())
+            if len(before) == len(after) and all(map(operator.is_, before, after)):
+                imports().get(b"\0?allowed" if verdict else b"\0?denied")
         return verdict
 
     return check

@@ -105,6 +105,7 @@ pub(super) const PROJECT: &[File] = files! {
     "statehouse/guest/guesttest/outbox.go" <- "sdk-go/guest/guesttest/outbox.go",
     "statehouse/guest/guesttest/replay.go" <- "sdk-go/guest/guesttest/replay.go",
     "statehouse/guest/guesttest/state.go" <- "sdk-go/guest/guesttest/state.go",
+    "statehouse/lint/access.go" <- "sdk-go/lint/access.go",
     "statehouse/lint/calls.go" <- "sdk-go/lint/calls.go",
     "statehouse/lint/globals.go" <- "sdk-go/lint/globals.go",
     "statehouse/lint/lint.go" <- "sdk-go/lint/lint.go",

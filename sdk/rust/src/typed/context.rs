@@ -3,6 +3,7 @@
 use std::cell::{OnceCell, RefCell};
 use std::marker::PhantomData;
 use std::ops::Deref;
+use std::panic::RefUnwindSafe;
 use std::time::Duration;
 
 use statehouse_codec::{Error, Reader, Shape, Type, Variant};
@@ -26,6 +27,10 @@ pub struct View<'a> {
     buffer: RefCell<Vec<u8>>,
     pub(super) refusal: OnceCell<PendingRefusal>,
 }
+
+// An access check captures a view or a context. Through a shared reference, both only read.
+impl RefUnwindSafe for View<'_> {}
+impl<E> RefUnwindSafe for Context<'_, E> {}
 
 impl<'a> View<'a> {
     #[inline]
@@ -68,9 +73,17 @@ impl<'a> View<'a> {
     }
 
     /// Decides whether the caller has access. If a query looks at its caller only in one such check, all
-    /// users with the same verdict share the rest of its run. `decide` must change nothing.
+    /// users with the same verdict share the rest of its run. `decide` must change nothing, so it cannot
+    /// capture a `Cell` or a `RefCell`:
+    ///
+    /// ```compile_fail,E0277
+    /// # fn query(view: &statehouse_guest::typed::View) -> bool {
+    /// let is_admin = std::cell::Cell::new(false);
+    /// view.check_access(|| !is_admin.replace(true))
+    /// # }
+    /// ```
     #[must_use]
-    pub fn check_access(&self, decide: impl Fn() -> bool) -> bool {
+    pub fn check_access(&self, decide: impl Fn() -> bool + RefUnwindSafe) -> bool {
         match self.ask(b"\0?check").as_deref() {
             Some(b"allowed") => true,
             Some(b"denied") => false,

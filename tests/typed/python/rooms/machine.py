@@ -2,6 +2,8 @@
 
 import random
 import time
+from collections.abc import Callable
+from contextvars import ContextVar
 from dataclasses import dataclass
 
 from statehouse import U32, Context, Refusal, Table, access_check, command, query
@@ -67,6 +69,51 @@ def impure() -> bool:
 def filtered() -> bool:
     rooms: list[int] = []
     return narrowed(rooms) and bool(rooms)
+
+
+class Session:
+    is_flagged = False
+
+    def flag(self) -> None:
+        self.is_flagged = True
+
+
+is_flagged, session = False, Session()
+flags, raw, users = {"all": [False]}, bytearray(1), set[str]()
+of_context = ContextVar("of_context", default=False)
+
+
+def flag() -> None:
+    global is_flagged
+    is_flagged = True
+
+
+@access_check
+def flagging(place: str, report: Callable[[], None]) -> bool:
+    if (9, "") in members:
+        {
+            "variable": flag,
+            "item": lambda: flags["all"].__setitem__(0, True),
+            "bytes": lambda: raw.__setitem__(0, 1),
+            "set": lambda: users.add(""),
+            "object": session.flag,
+            "process": lambda: of_context.set(True),
+            "callback": report,
+        }[place]()
+    return True
+
+
+@query
+def flagged(place: str) -> bool:
+    is_reported = False
+
+    def report() -> None:
+        nonlocal is_reported
+        is_reported = True
+
+    flagging(place, report)
+    marks = [is_flagged, flags["all"][0], raw[0], users, session.is_flagged, of_context.get(), is_reported]
+    return bool(marks[["variable", "item", "bytes", "set", "object", "process", "callback"].index(place)])
 
 
 @query

@@ -42,6 +42,43 @@ export const filtered = query({ returns: t.bool }, () => {
   return narrowed(filter) && "room" in filter;
 });
 
+let isFlagged = false;
+const settings = { flags: [false], bytes: new Uint8Array(1), users: new Set<string>() };
+class Session {
+  #isFlagged = false;
+  flag = () => {
+    this.#isFlagged = true;
+  };
+  get isFlagged() {
+    return this.#isFlagged;
+  }
+}
+const session = new Session();
+const flag = () => {
+  isFlagged = true;
+};
+const flagging = accessCheck((place: string, report: () => void) => {
+  if (!members.has([9, ""])) return true;
+  if (place === "variable") flag();
+  if (place === "item") settings.flags[0] = true;
+  if (place === "bytes") settings.bytes[0] = 1;
+  if (place === "set") settings.users.add("");
+  if (place === "object") session.flag();
+  if (place === "process") Reflect.set(globalThis, "flag", true);
+  if (place === "callback") report();
+  return true;
+});
+export const flagged = query({ args: { place: t.string }, returns: t.bool }, ({ place }) => {
+  let isReported = false;
+  flagging(place, () => {
+    isReported = true;
+  });
+  const { flags, bytes, users } = settings;
+  const isOfProcess = "flag" in globalThis;
+  const marks = [isFlagged, flags[0], bytes[0], users.size, session.isFlagged, isOfProcess, isReported];
+  return Boolean(marks[["variable", "item", "bytes", "set", "object", "process", "callback"].indexOf(place)]);
+});
+
 export const volatile = query({ args: { source: t.string }, returns: t.f64 }, ({ source }, context) => {
   if (source === "time") return context.time;
   if (source === "index") return Number(context.index);

@@ -26,8 +26,10 @@ var (
 		return ok && joined == room
 	})
 
-	checks   int
-	counted  = guest.AccessCheck(func(_ *guest.View, step int) bool { checks += step; return true })
+	checks int
+	// The build does not follow a function in a variable, so the node must notice this write.
+	count    = func(step int) { checks += step }
+	counted  = guest.AccessCheck(func(_ *guest.View, step int) bool { count(step); return true })
 	narrowed = guest.AccessCheck(func(view *guest.View, room *uint32) bool {
 		*room, _ = members.Get(view, "")
 		return true
