@@ -84,8 +84,8 @@ static int report_position(JSContext *, void *) {
     return 0;
 }
 
-static JSValue fingerprint(JSContext *, JSValue, int, JSValue *arguments) {
-    return fingerprint_of(js, source_files, source_runs, arguments[0]);
+static JSValue fingerprint(JSContext *, JSValue, int count, JSValue *arguments) {
+    return fingerprint_of(js, source_files, source_runs, count, arguments);
 }
 
 // Takes the pending exception, as a rejected promise.

@@ -1,4 +1,4 @@
-// Hashes the variables and objects that a function can change. A part of `internals.c`.
+// Hashes the variables and objects that a function can change with its arguments. A part of `internals.c`.
 //
 // Values count by their bits, and objects by their addresses, so only two hashes of one call are comparable.
 // The functions and instances of the library are left out: their caches never change an answer.
@@ -42,7 +42,8 @@ static Owner owner_of_function(JSValue value) {
     JSFunctionBytecode *code = JS_GetFunctionBytecode(value);
     if (!code) return JS_GetClassID(value) == JS_CLASS_C_FUNCTION ? OF_ENGINE : OF_AUTHOR;
     const char *file = file_of(code);
-    if (!file) return OF_ENGINE;
+    // A polyfill may keep the state of the author's objects.
+    if (!file) return OF_AUTHOR;
     bool is_of_library = strncmp(file, walk.library_file, walk.folder_length) == 0;
     JS_FreeCString(walk.context, file);
     return is_of_library ? OF_LIBRARY : OF_AUTHOR;
@@ -94,12 +95,12 @@ static void mix_properties(JSObject *object, int required_flags) {
     }
 }
 
-static void mix_object(JSObject *object) {
+static void mix_object(JSObject *object, bool is_argument) {
     JSValue value = JS_MKPTR(JS_TAG_OBJECT, object);
     if (owner_of_function(value) != OF_AUTHOR) return;
     JSFunctionBytecode *code = JS_GetFunctionBytecode(value);
     Owner class_owner = owner_of_prototype(object->shape->proto);
-    if (class_owner == OF_LIBRARY) return;
+    if (class_owner == OF_LIBRARY && !is_argument) return;
     if (class_owner == OF_AUTHOR) note_found(NULL, &object->shape->proto->header);
     // The built-in globals are not enumerable.
     mix_properties(object, object == JS_VALUE_GET_OBJ(walk.context->global_obj) ? JS_PROP_ENUMERABLE : 0);
@@ -124,7 +125,7 @@ static void mix_object(JSObject *object) {
     }
 }
 
-JSValue fingerprint_of(JSContext *context, JSValue files, JSValue runs, JSValue function) {
+JSValue fingerprint_of(JSContext *context, JSValue files, JSValue runs, int count, JSValue *values) {
     walk = (typeof(walk)){context, files, runs};
     JSStackFrame *caller = context->rt->current_stack_frame->prev_frame;
     JSFunctionBytecode *code = caller && JS_IsArray(runs) ? JS_GetFunctionBytecode(caller->cur_func) : NULL;
@@ -132,13 +133,14 @@ JSValue fingerprint_of(JSContext *context, JSValue files, JSValue runs, JSValue 
     const char *slash = walk.library_file ? strrchr(walk.library_file, '/') : NULL;
     if (slash) {
         walk.folder_length = slash + 1 - walk.library_file;
-        mix_value(function);
+        for (int at = 0; at < count; at++) mix_value(values[at]);
         mix_value(context->global_obj);
     }
+    size_t argument_count = walk.count;
     for (size_t at = 0; at < walk.count; at++) {
         JSGCObjectHeader *object = walk.found[at];
         if (JS_GC_TYPE(object) == JS_GC_OBJ_TYPE_VAR_REF) mix_value(*((JSVarRef *)object)->pvalue);
-        else mix_object((JSObject *)object);
+        else mix_object((JSObject *)object, at < argument_count);
     }
     for (size_t at = 0; at < walk.count; at++) JS_GC_MARK(walk.found[at]) = 0;
     free(walk.found);

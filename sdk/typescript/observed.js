@@ -39,24 +39,6 @@ export const ASKED_POSITION = {
 };
 
 /**
- * Lists the names and values in an object, at all depths, and the fingerprints of functions. Calls no getter.
- * @param {unknown} value
- * @returns {unknown[]}
- */
-function contents(value, seen = new Set()) {
-  // A new object equals no other.
-  if (typeof value === "function") return [fingerprint(value) ?? {}];
-  if (typeof value !== "object" || value === null || seen.has(value)) return [value];
-  seen.add(value);
-  if (value instanceof Date) return [value.getTime()];
-  if (value instanceof Map || value instanceof Set) return contents([...value], seen);
-  return Object.keys(value).flatMap((name) => [
-    name,
-    ...contents(Object.getOwnPropertyDescriptor(value, name)?.value, seen),
-  ]);
-}
-
-/**
  * Declares a function that decides whether the caller has access. If a query looks at its caller only in one such
  * check, all users with the same verdict share the rest of its run. A check that changes its arguments or a variable
  * outside it shares nothing.
@@ -71,16 +53,13 @@ export function accessCheck(decide) {
     const host = current?.isObserved ? current.host : undefined;
     const known = host && ask(host, "check");
     if (known === "allowed" || known === "denied") return known === "allowed";
-    const before = known === "report" && contents([decide, args]);
+    const before = known === "report" ? fingerprint(decide, ...args) : undefined;
     const verdict = decide(...args);
     if (typeof verdict !== "boolean") {
       throw new TypeError(`an access check returns true or false, not ${show(verdict)}`);
     }
-    if (host && before) {
-      const after = contents([decide, args]);
-      if (after.length === before.length && after.every((part, at) => Object.is(part, before[at])))
-        ask(host, verdict ? "allowed" : "denied");
-    }
+    if (host && before !== undefined && before === fingerprint(decide, ...args))
+      ask(host, verdict ? "allowed" : "denied");
     return verdict;
   };
 }

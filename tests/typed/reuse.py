@@ -14,7 +14,8 @@ from pathlib import Path
 from cluster import TIMEOUT_S, Node, cluster
 
 ROOM = "private?room=0&limit=5"
-PLACES = ["variable", "item", "bytes", "set", "object", "process", "callback"]
+PLACES = ["variable", "item", "bytes", "set", "object", "process"]
+PLACES += ["callback", "argument", "hidden", "library"]
 
 
 def get(node: Node, path: str) -> tuple[str, Message]:
@@ -79,5 +80,5 @@ def check(folder: Path, component: Path) -> None:
         check_room(node)
         for source in ("time", "index", "revision", "clock", "elapsed", "random"):
             check_volatile(node, source)
-        # Go's build refuses a check that assigns to a global.
+        # Go's build refuses a check that uses such globals.
         check_side_effects(node, [] if component.name.startswith("go-") else PLACES)

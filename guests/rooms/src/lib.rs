@@ -1,6 +1,8 @@
 //! Chat rooms for members, and a query for each thing that an answer can depend on: for tests of reuse.
 
+use std::cell::{Cell, RefCell};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use statehouse_guest::typed::{Context, Table, View, machine};
@@ -69,6 +71,26 @@ pub mod rooms {
     #[query]
     fn memberships(view: &View) -> Vec<bool> {
         (0..2).map(|room| view.check_access(|| is_member(view, room))).collect()
+    }
+
+    /// Whether room 9 has an anonymous member, which an access check notes in the given place.
+    #[query]
+    fn flagged(view: &View, place: &str) -> bool {
+        static FLAG: AtomicBool = AtomicBool::new(false);
+        let (local, boxed, text) =
+            (Cell::new(false), Box::new(Cell::new(false)), RefCell::new(String::new()));
+        let is_allowed = view.check_access(|| {
+            match place {
+                _ if !is_member(view, 9) => {}
+                "static" => FLAG.store(true, Ordering::Relaxed),
+                "local" => local.set(true),
+                "box" => boxed.set(true),
+                _ => text.borrow_mut().push('x'),
+            }
+            true
+        });
+        is_allowed
+            && (FLAG.load(Ordering::Relaxed) || local.get() || boxed.get() || !text.borrow().is_empty())
     }
 
     /// The latest message of room 0, through a global.

@@ -56,11 +56,11 @@ type declaration struct {
 	function ast.Node
 }
 
-// Check checks the package in a folder, with those of its test files that are named.
-func Check(folder string, testFiles ...string) (Report, error) {
+// parse reads the package in a folder, with those of its test files that are named.
+func parse(folder string, testFiles []string) (*source, error) {
 	entries, err := os.ReadDir(folder)
 	if err != nil {
-		return Report{}, err
+		return nil, err
 	}
 	s := &source{
 		positions: token.NewFileSet(), parents: map[ast.Node]ast.Node{}, imports: map[string]string{},
@@ -73,10 +73,19 @@ func Check(folder string, testFiles ...string) (Report, error) {
 		if isSource && (!strings.HasSuffix(name, "_test.go") || slices.Contains(testFiles, name)) {
 			file, err := parser.ParseFile(s.positions, filepath.Join(folder, name), nil, 0)
 			if err != nil {
-				return Report{}, err
+				return nil, err
 			}
 			s.add(file)
 		}
+	}
+	return s, nil
+}
+
+// Check checks the package in a folder, with those of its test files that are named.
+func Check(folder string, testFiles ...string) (Report, error) {
+	s, err := parse(folder, testFiles)
+	if err != nil {
+		return Report{}, err
 	}
 	declarations := s.declarations()
 	for _, d := range declarations {
@@ -86,7 +95,7 @@ func Check(folder string, testFiles ...string) (Report, error) {
 	s.checkInnerCalls(declarations)
 	s.checkRows(declarations)
 	s.checkOverwrites(declarations)
-	s.checkAccessChecks()
+	s.checkAccessChecks(folder)
 	return Report{s.mistakes, s.globals(declarations)}, nil
 }
 

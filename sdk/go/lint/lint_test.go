@@ -1,6 +1,7 @@
 package lint_test
 
 import (
+	"errors"
 	"maps"
 	"os"
 	"path/filepath"
@@ -12,7 +13,7 @@ import (
 
 const imports = `package machine
 
-import ("math/rand/v2"; "statehouse.invalid/sdk/guest"; "statehouse.invalid/sdk/wit")
+import ("math/rand/v2"; "regexp"; "statehouse.invalid/sdk/guest"; "statehouse.invalid/sdk/wit")
 `
 
 const common = `
@@ -219,22 +220,49 @@ func TestRowsOfAnIndexAreCheckedToo(t *testing.T) {
 	})
 }
 
-func TestAnAccessCheckMustNotChangeAGlobal(t *testing.T) {
-	const more = "}; var current Row; var admin atomic.Bool; func note() { last = 1 "
+func TestAnAccessCheckUsesNoVariableThatCanChange(t *testing.T) {
+	const more = `}; var current, other = Row{}, &Row{}; var admin atomic.Bool; var limit = 5
+		var ranks, gone, name = map[string]int{"a": 1}, map[int]int{1: 1}, regexp.MustCompile("a")
+		func session() *Row { return other }; func (r Row) note() { last = 1 }; func clean() { delete(gone, 1) `
 	bodies := map[string]bool{}
-	for body, isMistake := range map[string]bool{
-		"if n > 0 { last = n }":     true,
-		"cache[n]++":                true,
-		"delete(cache, n)":          true,
-		"note()":                    true,
-		"current.add()":             true,
-		"admin.Store(true)":         true,
-		"last := cache[n]; last++":  false,
-		"r := current; r.add()":     false,
-		"admin.Load()":              false,
-		"rows.Contains(view, last)": false,
+	for body, isWrong := range map[string]bool{
+		"if n > 0 { last = n }":         true,
+		"cache[n]++":                    true,
+		"_ = gone[n]":                   true,
+		"current.add()":                 true,
+		"session().N = n":               true,
+		"load(other)":                   true,
+		"Row{}.note()":                  true,
+		"admin.Store(true)":             true,
+		"target = n":                    true,
+		"last := ranks[\"a\"]; last++":  false,
+		"name.MatchString(\"\")":        false,
+		"r := Row{last: 1}; r.last++":   false,
+		"byN.Get(view, limit+sourceID)": false,
+		"rows.Contains(view, n)":        false,
 	} {
-		bodies["guest.AccessCheck(func(view *guest.View, n int) bool { "+body+"; return true })"+more] = isMistake
+		bodies["guest.AccessCheck(func(view *guest.View, n int) bool { "+body+"; return true })"+more] = isWrong
 	}
-	wantMistakes(t, "an access check changes the global", bodies)
+	wantMistakes(t, "an access check uses the variable", bodies)
+}
+
+func TestAnAccessCheckIsFollowedIntoOtherPackagesOfItsModule(t *testing.T) {
+	for function, want := range map[string]int{"auth.Load": 1, "auth.User{}.Note": 1, "auth.Pure": 0} {
+		root := t.TempDir()
+		for name, text := range map[string]string{
+			"go.mod": "module \"shop\" // a comment\r\n",
+			"auth/auth.go": `package auth; var role string; type User struct{}
+				func Load() { role = "a" }; func (User) Note() { Load() }; func Pure() {}`,
+			"machine/machine.go": `package machine; import ("shop/auth"; "statehouse.invalid/sdk/guest")
+				var check = guest.AccessCheck(func(*guest.View, int) bool { ` + function + `(); return true })`,
+		} {
+			file := filepath.Join(root, name)
+			if err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), os.WriteFile(file, []byte(text), 0o600)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if report, err := lint.Check(filepath.Join(root, "machine")); err != nil || len(report.Mistakes) != want {
+			t.Errorf("%s: got %q, %v", function, report.Mistakes, err)
+		}
+	}
 }

@@ -49,15 +49,18 @@ def _parts(value: Any) -> Iterable[object]:
 
 def _globals(function: types.FunctionType) -> list[object]:
     """The variables that a function may name, in its own module and in those that it names."""
-    found: list[object] = []
+    if _is_foreign(function.__globals__.get("__name__")):
+        return []
     names, modules = _names(function.__code__), [function.__globals__]
+    found: list[object] = []
+    if "globals" in names:
+        found += [value for name, value in function.__globals__.items() if not name.endswith("__")]
     for module in modules:
-        if not _is_foreign(module.get("__name__")):
-            values = [module.get(name, _UNSET) for name in names]
-            found += values
-            for value in values:
-                if type(value) is types.ModuleType and not any(vars(value) is each for each in modules):
-                    modules.append(vars(value))
+        values = [module.get(name, _UNSET) for name in names]
+        found += values
+        for value in values:
+            if type(value) is types.ModuleType and not any(vars(value) is each for each in modules):
+                modules.append(vars(value))
     return found
 
 

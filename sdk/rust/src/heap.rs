@@ -10,6 +10,7 @@ const BUFFER_BYTES: usize = 32 << 10;
 
 /// Takes blocks from the buffer one after the other, and starts again when all are freed. Blocks that do not
 /// fit come from the standard allocator.
+#[repr(C, align(8))]
 struct Heap {
     buffer: UnsafeCell<[u8; BUFFER_BYTES]>,
     /// The end of the last block in the buffer.
@@ -96,6 +97,40 @@ unsafe impl GlobalAlloc for Heap {
             moved
         }
     }
+}
+
+/// Runs a function. Returns its result, and whether it may have changed a static, an earlier block or a
+/// caller's variable. One that outgrows the buffer changes the standard allocator's statics.
+#[cfg(all(feature = "typed", target_arch = "wasm32", not(target_feature = "atomics")))]
+#[inline(never)]
+pub(crate) fn watch_memory(run: &dyn Fn() -> bool) -> (bool, bool) {
+    use std::hint::black_box;
+
+    #[inline(never)]
+    fn hash(mut hash: u64, addresses: std::ops::Range<usize>) -> u64 {
+        for address in addresses.step_by(8) {
+            // SAFETY: all of a WebAssembly memory is readable and initialized, and the address is aligned.
+            let word = unsafe { std::ptr::with_exposed_provenance::<u64>(address).read_volatile() };
+            hash = (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
+        }
+        hash
+    }
+
+    let (marker, run) = (0u64, black_box(run));
+    let (stack, start) = (black_box(&raw const marker).addr(), HEAP.start().addr());
+    // New blocks must not share a word with earlier ones.
+    let used_bytes = HEAP.used_bytes.get().next_multiple_of(8);
+    HEAP.used_bytes.set(used_bytes);
+    let hash_all = move || {
+        let (end, now_used_bytes) = (std::arch::wasm32::memory_size::<0>() << 16, HEAP.used_bytes.take());
+        let all = hash(hash(0, stack..start + used_bytes), start + BUFFER_BYTES..end);
+        HEAP.used_bytes.set(now_used_bytes);
+        all
+    };
+    let before = hash_all();
+    let result = run();
+    // The stack comes first in memory, unless a linker's flag has moved it.
+    (result, stack > start || hash_all() != before)
 }
 
 #[cfg(test)]

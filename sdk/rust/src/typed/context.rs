@@ -3,7 +3,6 @@
 use std::cell::{OnceCell, RefCell};
 use std::marker::PhantomData;
 use std::ops::Deref;
-use std::panic::RefUnwindSafe;
 use std::time::Duration;
 
 use statehouse_codec::{Error, Reader, Shape, Type, Variant};
@@ -27,10 +26,6 @@ pub struct View<'a> {
     buffer: RefCell<Vec<u8>>,
     pub(super) refusal: OnceCell<PendingRefusal>,
 }
-
-// An access check captures a view or a context. Through a shared reference, both only read.
-impl RefUnwindSafe for View<'_> {}
-impl<E> RefUnwindSafe for Context<'_, E> {}
 
 impl<'a> View<'a> {
     #[inline]
@@ -73,23 +68,22 @@ impl<'a> View<'a> {
     }
 
     /// Decides whether the caller has access. If a query looks at its caller only in one such check, all
-    /// users with the same verdict share the rest of its run. `decide` must change nothing, so it cannot
-    /// capture a `Cell` or a `RefCell`:
-    ///
-    /// ```compile_fail,E0277
-    /// # fn query(view: &statehouse_guest::typed::View) -> bool {
-    /// let is_admin = std::cell::Cell::new(false);
-    /// view.check_access(|| !is_admin.replace(true))
-    /// # }
-    /// ```
+    /// users with the same verdict share the rest of its run. That needs the feature `heap`, and a check that
+    /// changes no variable outside it.
     #[must_use]
-    pub fn check_access(&self, decide: impl Fn() -> bool + RefUnwindSafe) -> bool {
+    pub fn check_access(&self, decide: impl Fn() -> bool) -> bool {
         match self.ask(b"\0?check").as_deref() {
             Some(b"allowed") => true,
             Some(b"denied") => false,
+            #[cfg(all(feature = "heap", target_arch = "wasm32", not(target_feature = "atomics")))]
             Some(b"report") => {
-                let is_allowed = decide();
-                self.ask(if is_allowed { b"\0?allowed" } else { b"\0?denied" });
+                // The buffer is the only part of a view that reading changes.
+                self.buffer.take();
+                let (is_allowed, has_changes) =
+                    crate::heap::watch_memory(&|| (decide(), self.buffer.take()).0);
+                if !has_changes {
+                    self.ask(if is_allowed { b"\0?allowed" } else { b"\0?denied" });
+                }
                 is_allowed
             }
             _ => decide(),

@@ -153,6 +153,21 @@ async fn answers_during_writes_are_those_of_their_index() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_answer_is_shared_after_an_access_check_that_changes_a_variable() {
+    let node = Node::temporary(&[]).with_machine("m", &component("rooms"));
+    let client = Client::new([&node.client]).unwrap();
+    for expected in ["false", "true"] {
+        let (hits, _) = counts(&node);
+        for place in ["static", "local", "box", "text"] {
+            let request = format!(r#"{{"flagged":{{"place":"{place}"}}}}"#);
+            assert_eq!(ask_thrice(&client, &request).await, expected, "{place}");
+        }
+        assert!(counts(&node).0 > hits);
+        apply(&client, &membership("join", 9, "")).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_cache_stays_within_its_memory_and_keeps_the_answers_in_use() {
     let node = Node::configured("[limits]\nwatch_queue_bytes_max = 1048576", &[]);
     let node = node.with_machine("m", &component("rooms"));

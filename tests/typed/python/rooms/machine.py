@@ -1,5 +1,6 @@
 """Chat rooms for members."""
 
+import os
 import random
 import time
 from collections.abc import Callable
@@ -89,9 +90,9 @@ def flag() -> None:
 
 
 @access_check
-def flagging(place: str, report: Callable[[], None]) -> bool:
+def flagging(place: str, report: Callable[[], None], own: Session) -> bool:
     if (9, "") in members:
-        {
+        changes: dict[str, Callable[[], object]] = {
             "variable": flag,
             "item": lambda: flags["all"].__setitem__(0, True),
             "bytes": lambda: raw.__setitem__(0, 1),
@@ -99,7 +100,11 @@ def flagging(place: str, report: Callable[[], None]) -> bool:
             "object": session.flag,
             "process": lambda: of_context.set(True),
             "callback": report,
-        }[place]()
+            "argument": own.flag,
+            "hidden": lambda: globals().update(mark=True),
+            "library": lambda: os.environ.update(FLAG=""),
+        }
+        changes[place]()
     return True
 
 
@@ -111,9 +116,10 @@ def flagged(place: str) -> bool:
         nonlocal is_reported
         is_reported = True
 
-    flagging(place, report)
+    own = Session()
+    flagging(place, report, own)
     marks = [is_flagged, flags["all"][0], raw[0], users, session.is_flagged, of_context.get(), is_reported]
-    return bool(marks[["variable", "item", "bytes", "set", "object", "process", "callback"].index(place)])
+    return any([*marks, own.is_flagged, "mark" in globals(), "FLAG" in os.environ])
 
 
 @query

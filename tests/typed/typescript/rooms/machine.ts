@@ -57,7 +57,9 @@ const session = new Session();
 const flag = () => {
   isFlagged = true;
 };
-const flagging = accessCheck((place: string, report: () => void) => {
+const parameters = new URLSearchParams();
+const MARK = Symbol("mark");
+const flagging = accessCheck((place: string, report: () => void, own: Session, context: QueryContext) => {
   if (!members.has([9, ""])) return true;
   if (place === "variable") flag();
   if (place === "item") settings.flags[0] = true;
@@ -66,17 +68,21 @@ const flagging = accessCheck((place: string, report: () => void) => {
   if (place === "object") session.flag();
   if (place === "process") Reflect.set(globalThis, "flag", true);
   if (place === "callback") report();
+  if (place === "argument") own.flag();
+  if (place === "hidden") Reflect.set(context, MARK, true);
+  if (place === "library") parameters.set("flag", "");
   return true;
 });
-export const flagged = query({ args: { place: t.string }, returns: t.bool }, ({ place }) => {
+export const flagged = query({ args: { place: t.string }, returns: t.bool }, ({ place }, context) => {
   let isReported = false;
-  flagging(place, () => {
+  const report = () => {
     isReported = true;
-  });
+  };
+  const own = new Session();
+  flagging(place, report, own, context);
   const { flags, bytes, users } = settings;
-  const isOfProcess = "flag" in globalThis;
-  const marks = [isFlagged, flags[0], bytes[0], users.size, session.isFlagged, isOfProcess, isReported];
-  return Boolean(marks[["variable", "item", "bytes", "set", "object", "process", "callback"].indexOf(place)]);
+  const marks = [isFlagged, flags[0], bytes[0], users.size, session.isFlagged, "flag" in globalThis];
+  return [...marks, isReported, own.isFlagged, MARK in context, parameters.has("flag")].some(Boolean);
 });
 
 export const volatile = query({ args: { source: t.string }, returns: t.f64 }, ({ source }, context) => {

@@ -26,10 +26,9 @@ var (
 		return ok && joined == room
 	})
 
-	checks int
-	// The build does not follow a function in a variable, so the node must notice this write.
-	count    = func(step int) { checks += step }
-	counted  = guest.AccessCheck(func(_ *guest.View, step int) bool { count(step); return true })
+	// The build takes this literal for a constant, so the node must notice the write.
+	checks   = []int{0}
+	counted  = guest.AccessCheck(func(_ *guest.View, step int) bool { return copy(checks, []int{step}) > 0 })
 	narrowed = guest.AccessCheck(func(view *guest.View, room *uint32) bool {
 		*room, _ = members.Get(view, "")
 		return true
@@ -43,7 +42,7 @@ func init() {
 	guest.Command("join(room, user)", func(ctx *guest.Context, room uint32, user string) { members.Set(ctx, user, room) }, "")
 	guest.Command("leave(room, user)", func(ctx *guest.Context, _ uint32, user string) { members.Delete(ctx, user) }, "")
 	guest.Query("private(room, limit)", private, "")
-	guest.Query("impure()", func(view *guest.View) bool { return counted(view, 1) && checks > 0 }, "")
+	guest.Query("impure()", func(view *guest.View) bool { return counted(view, 1) && checks[0] > 0 }, "")
 	guest.Query("filtered()", func(view *guest.View) bool {
 		var room uint32
 		return narrowed(view, &room) && room == 9
