@@ -57,7 +57,8 @@ static Owner owner_of_prototype(JSObject *prototype) {
 }
 
 static void note_found(JSRuntime *runtime, JSGCObjectHeader *object) {
-    bool is_wanted = JS_GC_TYPE(object) == JS_GC_OBJ_TYPE_JS_OBJECT || JS_GC_TYPE(object) == JS_GC_OBJ_TYPE_VAR_REF;
+    bool is_wanted =
+        JS_GC_TYPE(object) == JS_GC_OBJ_TYPE_JS_OBJECT || JS_GC_TYPE(object) == JS_GC_OBJ_TYPE_VAR_REF;
     if (!is_wanted || JS_GC_MARK(object)) return;
     if (walk.count == walk.capacity) {
         walk.capacity = 2 * walk.capacity + 32;
