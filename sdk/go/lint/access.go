@@ -15,6 +15,9 @@ import (
 
 var moduleLine = regexp.MustCompile(`(?m)^\W*module\s+"?([^\s"]+)`)
 
+// readingFunctions neither change nor return the maps and slices that they get.
+const readingFunctions = "slices.Contains slices.Index slices.BinarySearch slices.Equal maps.Keys strings.Join"
+
 // part is a piece of code in a package.
 type part struct {
 	*source
@@ -88,7 +91,8 @@ func (s *source) changeableIn(check ast.Expr, packages []*source) (*ast.Ident, *
 		for name := range all[*ast.Ident](parts[at].node) {
 			selector, _ := in.parents[name].(*ast.SelectorExpr)
 			if selector == nil || selector.Sel != name {
-				if !in.isFieldName(name) && in.globalIn(name) != nil && !in.isConstant(name.Name, packages) {
+				if !in.isFieldName(name) && in.globalIn(name) != nil &&
+					(!in.isConstant(name.Name, packages) || in.makesAlias(name, in.variables[name.Name])) {
 					return name, in
 				}
 				follow(in, name.Name)
@@ -96,12 +100,12 @@ func (s *source) changeableIn(check ast.Expr, packages []*source) (*ast.Ident, *
 			}
 			from, _ := in.imported(selector)
 			for _, other := range packages {
-				_, isVariable := other.variables[name.Name]
+				value, isVariable := other.variables[name.Name]
 				switch {
 				case from == "" && !in.isOfLibrary(selector.X):
 					follow(other, "."+name.Name)
 				case from == "" || len(other.files) == 0 || filepath.Base(from) != other.folderName():
-				case isVariable && !other.isConstant(name.Name, packages):
+				case isVariable && (!other.isConstant(name.Name, packages) || in.makesAlias(selector, value)):
 					return name, in
 				default:
 					follow(other, name.Name)
@@ -141,6 +145,40 @@ func (s *source) isConstant(variable string, packages []*source) bool {
 		}
 	}
 	return s.isPlain(s.variables[variable])
+}
+
+// makesAlias reports whether a use of a variable with this first value may hand on one of its maps or slices.
+func (s *source) makesAlias(use ast.Expr, value ast.Expr) bool {
+	for depth := depthOf(value); depth > 0; depth-- {
+		switch parent := s.parents[use].(type) {
+		case *ast.IndexExpr:
+			use = parent
+		case *ast.RangeStmt:
+			return depth > 1 && parent.Value != nil
+		case *ast.CallExpr:
+			from, name := s.imported(parent.Fun)
+			isSearch := from == "slices" && depth == 1 && isAmong(name, "ContainsFunc IndexFunc")
+			return !isSearch && !isNamed(parent.Fun, "len") && !isAmong(from+"."+name, readingFunctions)
+		default:
+			return true
+		}
+	}
+	return false
+}
+
+// depthOf returns the number of levels of a literal, or 0 for another value.
+func depthOf(value ast.Expr) int {
+	switch value := value.(type) {
+	case *ast.KeyValueExpr:
+		return depthOf(value.Value)
+	case *ast.CompositeLit:
+		depth := 0
+		for _, element := range value.Elts {
+			depth = max(depth, depthOf(element))
+		}
+		return depth + 1
+	}
+	return 0
 }
 
 // isPlain reports whether a first value is a literal of constants, an error, a pattern or another check.

@@ -222,6 +222,7 @@ func TestRowsOfAnIndexAreCheckedToo(t *testing.T) {
 
 func TestAnAccessCheckUsesNoVariableThatCanChange(t *testing.T) {
 	const more = `}; var current, other = Row{}, &Row{}; var admin atomic.Bool; var limit = 5
+		var rights = map[int][]int{1: {2}}
 		var ranks, gone, name = map[string]int{"a": 1}, map[int]int{1: 1}, regexp.MustCompile("a")
 		func session() *Row { return other }; func (r Row) note() { last = 1 }; func clean() { delete(gone, 1) `
 	bodies := map[string]bool{}
@@ -235,6 +236,11 @@ func TestAnAccessCheckUsesNoVariableThatCanChange(t *testing.T) {
 		"Row{}.note()":                  true,
 		"admin.Store(true)":             true,
 		"target = n":                    true,
+		"r := ranks; r[\"a\"]++":        true,
+		"load(ranks)":                   true,
+		"r := rights[n]; r[0]++":        true,
+		"_ = rights[n][0] + len(ranks)": false,
+		"for range rights[n] {}":        false,
 		"last := ranks[\"a\"]; last++":  false,
 		"name.MatchString(\"\")":        false,
 		"r := Row{last: 1}; r.last++":   false,
