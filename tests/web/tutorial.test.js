@@ -134,6 +134,7 @@ step("a type error is shown beside the upgrade, and is not deployed", async () =
   await ann.getByLabel("Your post").fill("Seven 7");
   await click(ann, "Post");
   await see(ann, "A post has 1 to");
+  assert.equal(await ann.getByLabel("Your post").inputValue(), "Seven 7");
   assert.match(await second.run("statehouse deploy", 1), error);
   fs.writeFileSync(limit, "export const LIMIT = 200;\n");
   await first.read(/the type check passed/);

@@ -251,7 +251,8 @@ impl UpgradeCommand {
             );
         }
         if self.guard.is_some() {
-            lines.extend(rollback::listed("warning: the guard has limits:", &guard_limits(tables)));
+            let heading = "warning: the guard, which rolls back if the new module crashes, has limits:";
+            lines.extend(rollback::listed(heading, &guard_limits(tables)));
         }
         lines
     }

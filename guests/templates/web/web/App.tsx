@@ -1,3 +1,4 @@
+import type { SyntheticEvent } from "react";
 import { useAuth } from "react-oidc-context";
 
 import { Failure, MachineNameClient, type Post } from "./client/machine-name.mjs";
@@ -14,6 +15,13 @@ export function App() {
   );
   const feed = useLive(client.live.feed());
   const write = useCommand(client, "write");
+  async function submit(event: SyntheticEvent<HTMLFormElement>) {
+    event.preventDefault();
+    const form = event.currentTarget;
+    const text = String(new FormData(form).get("text"));
+    const { error } = await write.run({ text });
+    if (!error && new FormData(form).get("text") === text) form.reset();
+  }
   return (
     <>
       <header>
@@ -25,7 +33,7 @@ export function App() {
         </button>
       </header>
       {user && (
-        <form action={(form) => void write.run({ text: String(form.get("text")) })}>
+        <form onSubmit={submit}>
           <input name="text" aria-label="Your post" placeholder="Say something" maxLength={280} required />
           <button type="submit" disabled={write.isPending}>
             Post
