@@ -82,6 +82,8 @@ pub mod rooms {
         let is_allowed = view.check_access(|| {
             match place {
                 _ if !is_member(view, 9) => {}
+                "nowhere" => drop(std::hint::black_box(vec![String::from("member"); 20_000])),
+                "large" => drop(text.replace("x".repeat(100_000))),
                 "static" => FLAG.store(true, Ordering::Relaxed),
                 "local" => local.set(true),
                 "box" => boxed.set(true),

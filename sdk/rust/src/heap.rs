@@ -3,42 +3,46 @@
 //! A stored machine starts each batch in a fresh instance. There, the first allocation of the standard
 //! allocator grows the memory, which costs the host two system calls: more than a small command itself.
 
+#[cfg(all(feature = "typed", target_arch = "wasm32", not(target_feature = "atomics")))]
+pub(crate) mod watch;
+
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::{Cell, UnsafeCell};
 
 const BUFFER_BYTES: usize = 32 << 10;
 
 /// Takes blocks from the buffer one after the other, and starts again when all are freed. Blocks that do not
-/// fit come from the standard allocator.
+/// fit come from the allocator `A`.
 #[repr(C, align(8))]
-struct Heap {
-    buffer: UnsafeCell<[u8; BUFFER_BYTES]>,
+struct Heap<A, const BYTES: usize = BUFFER_BYTES> {
+    buffer: UnsafeCell<[u8; BYTES]>,
     /// The end of the last block in the buffer.
     used_bytes: Cell<usize>,
     /// The number of blocks in the buffer that are not freed.
     blocks: Cell<usize>,
+    overflow: A,
 }
 
 // SAFETY: without atomics, WebAssembly has only one thread.
 #[cfg(all(target_family = "wasm", not(target_feature = "atomics")))]
-unsafe impl Sync for Heap {}
+unsafe impl<A> Sync for Heap<A> {}
 
-#[cfg(all(target_family = "wasm", not(target_feature = "atomics")))]
+#[cfg(all(not(feature = "typed"), target_family = "wasm", not(target_feature = "atomics")))]
 #[global_allocator]
-static HEAP: Heap = Heap::new();
+static HEAP: Heap<System> = Heap::new(System);
 
-impl Heap {
-    const fn new() -> Heap {
-        Heap { buffer: UnsafeCell::new([0; BUFFER_BYTES]), used_bytes: Cell::new(0), blocks: Cell::new(0) }
+impl<A, const BYTES: usize> Heap<A, BYTES> {
+    const fn new(overflow: A) -> Self {
+        Heap { buffer: UnsafeCell::new([0; BYTES]), used_bytes: Cell::new(0), blocks: Cell::new(0), overflow }
     }
 
     fn start(&self) -> *mut u8 {
         self.buffer.get().cast()
     }
 
-    /// The position of a block in the buffer; `None` for a block of the standard allocator.
+    /// The position of a block in the buffer; `None` for a block of the other allocator.
     fn offset_of(&self, block: *mut u8) -> Option<usize> {
-        Some(block.addr().wrapping_sub(self.start().addr())).filter(|&offset| offset < BUFFER_BYTES)
+        Some(block.addr().wrapping_sub(self.start().addr())).filter(|&offset| offset < BYTES)
     }
 
     /// Takes a block from the buffer, if it fits.
@@ -47,7 +51,7 @@ impl Heap {
         // An alignment is a power of two.
         let used_bytes = self.used_bytes.get();
         let offset = used_bytes + ((start + used_bytes).wrapping_neg() & (layout.align() - 1));
-        self.used_bytes.set(offset.checked_add(layout.size()).filter(|&end| end <= BUFFER_BYTES)?);
+        self.used_bytes.set(offset.checked_add(layout.size()).filter(|&end| end <= BYTES)?);
         self.blocks.set(self.blocks.get() + 1);
         Some(self.start().wrapping_add(offset))
     }
@@ -55,17 +59,19 @@ impl Heap {
 
 // SAFETY: blocks in the buffer are aligned, and lie below `used_bytes`, above which the next one begins. No
 // block is empty, so its address tells which allocator it came from.
-unsafe impl GlobalAlloc for Heap {
+unsafe impl<A: GlobalAlloc, const BYTES: usize> GlobalAlloc for Heap<A, BYTES> {
     // SAFETY: the caller passes a size above zero.
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller's promises are passed on.
-        self.take(layout).unwrap_or_else(|| unsafe { System.alloc(layout) })
+        self.take(layout).unwrap_or_else(|| unsafe { self.overflow.alloc(layout) })
     }
 
     // SAFETY: the caller passes a live block of this allocator, with its layout.
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        // SAFETY: a block outside the buffer came from the standard allocator.
-        let Some(offset) = self.offset_of(block) else { return unsafe { System.dealloc(block, layout) } };
+        let Some(offset) = self.offset_of(block) else {
+            // SAFETY: a block outside the buffer came from the other allocator.
+            return unsafe { self.overflow.dealloc(block, layout) };
+        };
         self.blocks.set(self.blocks.get() - 1);
         if self.blocks.get() == 0 {
             self.used_bytes.set(0);
@@ -77,8 +83,8 @@ unsafe impl GlobalAlloc for Heap {
     // SAFETY: as for `dealloc`; the caller also passes a size that makes a valid layout.
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         let Some(offset) = self.offset_of(block) else {
-            // SAFETY: a block outside the buffer came from the standard allocator.
-            return unsafe { System.realloc(block, layout, size) };
+            // SAFETY: a block outside the buffer came from the other allocator.
+            return unsafe { self.overflow.realloc(block, layout, size) };
         };
         // The bindings shrink every answer to its length.
         if size <= layout.size() {
@@ -99,40 +105,6 @@ unsafe impl GlobalAlloc for Heap {
     }
 }
 
-/// Runs a function. Returns its result, and whether it may have changed a static, an earlier block or a
-/// caller's variable. One that outgrows the buffer changes the standard allocator's statics.
-#[cfg(all(feature = "typed", target_arch = "wasm32", not(target_feature = "atomics")))]
-#[inline(never)]
-pub(crate) fn watch_memory(run: &dyn Fn() -> bool) -> (bool, bool) {
-    use std::hint::black_box;
-
-    #[inline(never)]
-    fn hash(mut hash: u64, addresses: std::ops::Range<usize>) -> u64 {
-        for address in addresses.step_by(8) {
-            // SAFETY: all of a WebAssembly memory is readable and initialized, and the address is aligned.
-            let word = unsafe { std::ptr::with_exposed_provenance::<u64>(address).read_volatile() };
-            hash = (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
-        }
-        hash
-    }
-
-    let (marker, run) = (0u64, black_box(run));
-    let (stack, start) = (black_box(&raw const marker).addr(), HEAP.start().addr());
-    // New blocks must not share a word with earlier ones.
-    let used_bytes = HEAP.used_bytes.get().next_multiple_of(8);
-    HEAP.used_bytes.set(used_bytes);
-    let hash_all = move || {
-        let (end, now_used_bytes) = (std::arch::wasm32::memory_size::<0>() << 16, HEAP.used_bytes.take());
-        let all = hash(hash(0, stack..start + used_bytes), start + BUFFER_BYTES..end);
-        HEAP.used_bytes.set(now_used_bytes);
-        all
-    };
-    let before = hash_all();
-    let result = run();
-    // The stack comes first in memory, unless a linker's flag has moved it.
-    (result, stack > start || hash_all() != before)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -140,7 +112,7 @@ mod tests {
     #[test]
     fn blocks_are_aligned_and_keep_their_bytes_and_the_buffer_is_used_again() {
         for seed in 1..=50_u64 {
-            let (heap, mut state, mut live) = (Heap::new(), seed, Vec::new());
+            let (heap, mut state, mut live) = (Heap::<System>::new(System), seed, Vec::new());
             let mut below = |bound: usize| {
                 state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 (state >> 33) as usize % bound

@@ -60,6 +60,7 @@ pub(super) const PROJECT: &[File] = project! {
     "macros/src/tables.rs",
     "src/component.rs",
     "src/heap.rs",
+    "src/heap/watch.rs",
     "src/host.rs",
     "src/json.rs",
     "src/lib.rs",

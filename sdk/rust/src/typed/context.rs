@@ -80,7 +80,7 @@ impl<'a> View<'a> {
                 // The buffer is the only part of a view that reading changes.
                 self.buffer.take();
                 let (is_allowed, has_changes) =
-                    crate::heap::watch_memory(&|| (decide(), self.buffer.take()).0);
+                    crate::heap::watch::watch_memory(&|| (decide(), self.buffer.take()).0);
                 if !has_changes {
                     self.ask(if is_allowed { b"\0?allowed" } else { b"\0?denied" });
                 }
