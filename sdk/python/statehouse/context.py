@@ -99,7 +99,7 @@ class Context:
     @property
     def now(self) -> datetime:
         """The log's clock, in UTC."""
-        return _EPOCH + timedelta(milliseconds=self.time_ms)
+        return _EPOCH + _MILLISECOND * self.time_ms
 
     @property
     def user(self) -> str | None:

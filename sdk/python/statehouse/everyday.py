@@ -22,15 +22,31 @@ _INVERTED: Final = bytes(range(255, -1, -1))
 _DIGIT_PAIRS: Final = [f"{number:02}" for number in range(100)]
 _DATE: Final = "[0-9]{4}-[0-9][0-9]-[0-9][0-9]"
 _MINUTE: Final = "(?:[01][0-9]|2[0-3]):[0-5][0-9]"
+_TEXTS_MAX: Final = 1024
+
+_from_iso: Final = datetime.fromisoformat
+_texts: Final[dict[int, tuple[datetime, str]]] = {}
+"""The timestamps that were read last, with their texts. An entry keeps its key, the id, in use."""
 
 
 class TimestampCodec(EverydayCodec):
     kind, letter = "timestamp", "t"
     example = '"2027-01-01T10:00:00Z", with a time zone, in the years 1 to 9999'
     form = re.compile(rf"{_DATE}[Tt ]{_MINUTE}:[0-5][0-9](?:\.[0-9]{{1,9}})?(?:[Zz]|[+-]{_MINUTE})")
+    canonical_form = rf"{_DATE}T{_MINUTE}:[0-5][0-9](?:\.(?:|[0-9]{{3}})[0-9][0-9][0-9](?<!000)|)Z"
+    """Matches only texts that `write` returns."""
+
+    @staticmethod
+    def from_canonical(text: str) -> datetime:
+        """Remembers the text: most timestamps are written again, and formatting takes much fuel."""
+        value = _from_iso(text)
+        if len(_texts) >= _TEXTS_MAX:
+            _texts.clear()
+        _texts[id(value)] = value, text
+        return value
 
     def from_text(self, text: str) -> datetime:
-        return datetime.fromisoformat(text.upper()).astimezone(UTC)
+        return _from_iso(text.upper()).astimezone(UTC)
 
     def _in_utc(self, value: Any) -> datetime:
         if type(value) is datetime and value.tzinfo is UTC:
@@ -48,6 +64,8 @@ class TimestampCodec(EverydayCodec):
             raise self.bad_value(value) from None
 
     def write(self, value: Any) -> str:
+        if known := _texts.get(id(value)):
+            return f'"{known[1]}"'
         # This takes less fuel than `isoformat`.
         time, pair = self._in_utc(value), _DIGIT_PAIRS
         year, micro = time.year, time.microsecond

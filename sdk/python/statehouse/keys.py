@@ -101,4 +101,4 @@ def decode_key(codec: Codec, data: bytes, start: int) -> tuple[Any, int]:
 def end_of(prefix: bytes) -> bytes:
     """The first key after all keys with this prefix."""
     kept = prefix.rstrip(b"\xff")
-    return kept[:-1] + bytes([kept[-1] + 1])
+    return kept[:-1] + (kept[-1] + 1).to_bytes()

@@ -105,6 +105,8 @@ class Table(Generic[K, V]):
         if not all(isinstance(field, str) and field for field in self.removed):
             raise DeclarationError(f"the table `{name}`: `removed` lists names, not {removed!r:.60}")
         self.key_prefix = self.stored_name.encode() + b"\0"
+        self._key_end = end_of(self.key_prefix)
+        self._id_key = _ID_PREFIX + self.key_prefix[:-1]
         self.upkeep: Upkeep | None = None
         if index or unique or counted:
             self.upkeep = Upkeep(self, declared_indexes(name, index or [], unique or []), bool(counted))
@@ -269,7 +271,7 @@ class Table(Generic[K, V]):
     def stored_rows(self, after: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
         """Returns the next stored rows, or none at the table's end. For the library's own use."""
         start = self.key_prefix if after is None else after + b"\0"
-        return list(imports().scan(start, end_of(self.key_prefix), limit, False))
+        return list(imports().scan(start, self._key_end, limit, False))
 
     def checked_key(self, stored: bytes) -> K:
         """Decodes a stored key. Raises `RowError`. For the library's own use."""
@@ -386,7 +388,7 @@ class Table(Generic[K, V]):
     def _unused_id(self: "Table[Id, V]") -> Id:
         if not isinstance(codec := self.key_codec, IntegerCodec):
             raise TypeError(f"the table `{self.name}` has keys of {codec.expected()}, and ids are integers")
-        last = imports().scan(self.key_prefix, end_of(self.key_prefix), 1, True)
+        last = imports().scan(self.key_prefix, self._key_end, 1, True)
         greatest = max(self.last_id(), self._read_key(last[0][0]) if last else 0)
         if greatest >= codec.max:
             raise OverflowError(
@@ -396,11 +398,11 @@ class Table(Generic[K, V]):
 
     def last_id(self) -> int:
         """Returns the last generated id, or 0. For the library's own use."""
-        return int(imports().get(_ID_PREFIX + self.key_prefix[:-1]) or 0)
+        return int(imports().get(self._id_key) or 0)
 
     def record_id(self, key: int) -> None:
         """Sets the last generated id. For the library's own use."""
-        imports().set(_ID_PREFIX + self.key_prefix[:-1], b"%d" % key)
+        imports().set(self._id_key, b"%d" % key)
 
     # Not `__len__`, which `list(table)` would call, also while the count is being built.
     def count(self) -> int:
@@ -454,9 +456,9 @@ class Table(Generic[K, V]):
         """Deletes all rows. Their keys and index entries count towards the limit on a command's writes."""
         if self.upkeep:
             self.upkeep.clear()
-        imports().delete_span(self.key_prefix, end_of(self.key_prefix))
+        imports().delete_span(self.key_prefix, self._key_end)
         if self.has_order:
-            imports().delete_span(order.PREFIX + self.key_prefix, order.PREFIX + end_of(self.key_prefix))
+            imports().delete_span(order.PREFIX + self.key_prefix, order.PREFIX + self._key_end)
         copies.note_delete(self.key_prefix)
         cursor.note_clear(self.key_prefix)
 

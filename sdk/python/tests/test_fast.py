@@ -239,6 +239,20 @@ def test_integer_rows_agree(hint: Any) -> None:
         assert outcome(fast.read_value, "", b"", row) == outcome(general.read_value, "", b"", row), row
 
 
+def test_a_timestamp_is_written_in_one_form_however_it_was_read() -> None:
+    fast, general = (Table("times", key=str, value=datetime) for _ in range(2))
+    specialize(fast)
+    fractions = ["", ".", ".1", ".000", ".010", ".1234", ".000000", ".000100", ".120000", ".123456789"]
+    forms = itertools.product("Tt ", ["00", "23", "24"], range(60), fractions, ["Z", "z", "+01:00"])
+
+    def rewritten(table: Table[str, datetime], row: bytes) -> Store:
+        return written(table, "", table.read_value("", b"", row))
+
+    for separator, hour, minute, fraction, zone in forms:
+        row = f'"2027-02-28{separator}{hour}:{minute:02}:00{fraction}{zone}"'.encode()
+        assert outcome(rewritten, fast, row) == outcome(rewritten, general, row), row
+
+
 def test_an_update_finds_its_former_entries_whatever_was_read_last(load: Load) -> None:
     source = """
         @dataclass

@@ -27,6 +27,7 @@ from ..codec import (
     TupleCodec,
     VariantCodec,
 )
+from ..everyday import TimestampCodec
 from .source import Source, all_of
 from .writing import range_check
 
@@ -125,6 +126,11 @@ class Reader:
                 return f"({_NUMBER})", f"{constant(codec.read)}({group}.encode(), {STORED})"
             case EnumCodec():
                 return '"([^"]*+)"', f"{constant(codec.members)}[{group}]"
+            case TimestampCodec():
+                other = self._group()
+                canonical, general = constant(codec.from_canonical), constant(codec.from_text)
+                value = f"({general}({other}) if {group} is None else {canonical}({group}))"
+                return f'"(?:({codec.canonical_form})|({codec.form.pattern}))"', value
             case EverydayCodec():
                 return f'"({codec.form.pattern})"', f"{constant(codec.from_text)}({group})"
             case CharCodec() | BytesCodec():
