@@ -72,6 +72,8 @@ def check_side_effects(node: Node, places: list[str]) -> None:
     node.run("call", "m", "join", 9, "")
     wrong = [function for function in functions if answers(function) != {True}]
     assert not wrong, wrong
+    log = node.run("machine", "logs", "m")
+    assert re.search("filtered.*runs once for each user", log), log
 
 
 def check(folder: Path, component: Path) -> None:

@@ -53,7 +53,11 @@ func AccessCheck[S any](decide func(view *View, subject S) bool) func(reader Rea
 		panic("AccessCheck is called during an input: declare the check as a package variable")
 	}
 	if !isSelfContained(reflect.TypeFor[S]()) {
-		return func(reader Reader, subject S) bool { return decide(reader.view(), subject) }
+		return func(reader Reader, subject S) bool {
+			// The node logs a check that begins and reports no verdict.
+			reader.view().ask("check")
+			return decide(reader.view(), subject)
+		}
 	}
 	return func(reader Reader, subject S) bool {
 		view := reader.view()

@@ -32,7 +32,21 @@ enum AccessCheck {
     Ahead(Option<bool>),
     Running,
     Reported(bool),
-    Past,
+    /// The query has received the verdict of an earlier run.
+    Skipped,
+    /// It began after the query had read its user or its position.
+    Late,
+}
+
+/// The reason why the users of a query with an access check cannot share its run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SharingObstacle {
+    /// The check may have changed the guest's memory.
+    SideEffect,
+    /// The query has read its user or its position before the check.
+    LateCheck,
+    /// The query has read its user after the check.
+    UserAfterCheck,
 }
 
 /// The record of one query.
@@ -56,6 +70,17 @@ impl Observation {
     /// The verdict at which the query was stopped, if it was.
     pub fn verdict(&self) -> Option<bool> {
         if let AccessCheck::Reported(verdict) = self.check.get() { Some(verdict) } else { None }
+    }
+
+    /// The obstacle to sharing, for a query that has answered.
+    pub fn obstacle(&self, knows_user: bool) -> Option<SharingObstacle> {
+        match self.check.get() {
+            _ if !knows_user => None,
+            AccessCheck::Ahead(_) | AccessCheck::Reported(_) => None,
+            AccessCheck::Running => Some(SharingObstacle::SideEffect),
+            AccessCheck::Skipped => Some(SharingObstacle::UserAfterCheck),
+            AccessCheck::Late => Some(SharingObstacle::LateCheck),
+        }
     }
 
     pub(super) fn note_volatile(&self) {
@@ -89,9 +114,9 @@ impl Observation {
     fn begin_check(&self, verdict: Option<bool>, knows_user: bool) -> Option<&'static str> {
         let (check, reply) = match verdict {
             // Another run might arrive here with another subject to check.
-            _ if knows_user || self.is_volatile() => (AccessCheck::Past, None),
-            Some(true) => (AccessCheck::Past, Some("allowed")),
-            Some(false) => (AccessCheck::Past, Some("denied")),
+            _ if knows_user || self.is_volatile() => (AccessCheck::Late, None),
+            Some(true) => (AccessCheck::Skipped, Some("allowed")),
+            Some(false) => (AccessCheck::Skipped, Some("denied")),
             None => (AccessCheck::Running, Some("report")),
         };
         self.check.set(check);

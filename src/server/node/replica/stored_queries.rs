@@ -1,11 +1,13 @@
 //! Queries of stored machines: in parallel, on the published view.
 
 mod reuse;
+mod sharing_notices;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use self::sharing_notices::SharingNotices;
 use super::calls::{CallKind, QueryRun};
 use super::long_functions::LongFunctions;
 use super::machine::{answered, exhausted};
@@ -16,7 +18,7 @@ use crate::error::Error;
 use crate::id::Digest;
 use crate::machine::call::CallState;
 use crate::machine::guest::{Ending, QueryView};
-use crate::machine::observation::Observation;
+use crate::machine::observation::{Observation, SharingObstacle};
 use crate::machine::versions;
 use crate::machine::view::View;
 use crate::messages::QueryResponse;
@@ -39,6 +41,7 @@ pub struct StoredQueries {
     /// The same for recorded runs, whose fresh instances need more fuel: without a verdict, and with one.
     long_when_fresh: [LongFunctions; 2],
     scope: CacheScope,
+    notices: SharingNotices,
 }
 
 /// A live or repeated query, with the state that it reads.
@@ -81,8 +84,8 @@ pub enum LiveBudget {
 impl StoredQueries {
     /// Queries of a machine with these components.
     pub fn new(components: MachineComponents) -> StoredQueries {
-        let (key_counts, long, long_when_fresh, scope) = Default::default();
-        StoredQueries { pools: Pools::new(components), key_counts, long, long_when_fresh, scope }
+        let (key_counts, long, long_when_fresh, scope, notices) = Default::default();
+        StoredQueries { pools: Pools::new(components), key_counts, long, long_when_fresh, scope, notices }
     }
 
     /// Runs a query of a user within `budget`. The name is empty if there is none. Returns `None` if the
@@ -208,18 +211,16 @@ impl StoredQueries {
             CallState::for_query(view, seen, &state.applied).with_user(user).with_random_label(label.clone())
         };
         let whole = |view| pool.1.query_fresh(begin(view), seen, request, budget);
+        let observed = || begin(view.clone()).with_observation(Observation::new(*verdict));
         let (mut call_state, mut ending) = match pool.1.is_observable() {
-            true => pool.1.query_once(
-                begin(view.clone()).with_observation(Observation::new(*verdict)),
-                seen,
-                request,
-                budget,
-            ),
+            true => pool.1.query_once(observed(), seen, request, budget),
             false => whole(view.clone()),
         };
+        let mut obstacle = call_state.observation().and_then(|it| it.obstacle(call_state.was_user_asked()));
         // A check that sets a variable must not be skipped. The whole run is then this user's alone.
         if verdict.is_some() && is_final(&ending) && !is_same(&ending, &whole(state.view.clone()).1) {
             (call_state, ending) = whole(view);
+            obstacle = Some(SharingObstacle::SideEffect);
         }
         long.set(request, last_query_fuel() >= SHORT_QUERY_FUEL);
         let verdict = call_state.observation().and_then(Observation::verdict);
@@ -227,7 +228,7 @@ impl StoredQueries {
         if !is_final(&ending) {
             return Ok(None);
         }
-        let (is_personal, lines) = (call_state.was_user_asked(), call_state.take_log_lines());
+        let (is_personal, mut lines) = (call_state.was_user_asked(), call_state.take_log_lines());
         // An author who prints expects a line for each call.
         let is_reusable = matches!(ending, Ending::Answer(_) | Ending::Refused(_))
             && call_state.observation().is_some_and(|observation| !observation.is_volatile())
@@ -235,6 +236,9 @@ impl StoredQueries {
         // A plain query counts once, with the run that answers it.
         if check_ahead_ms.is_none() && (is_live || verdict.is_none() || !lines.is_empty()) {
             let user = if is_personal || !is_live { &**user } else { "" };
+            if let (Some(obstacle), Ending::Answer(_)) = (obstacle, &ending) {
+                lines.extend(self.notices.line_for(module, request, obstacle));
+            }
             run.end(&state.applied, (user, &request[..]), lines, &ending);
         }
         Ok(Some(RecordedOutcome { verdict, is_reusable, ..recorded(ending, is_personal) }))

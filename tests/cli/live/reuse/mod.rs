@@ -158,12 +158,34 @@ async fn no_answer_is_shared_after_an_access_check_that_changes_a_variable() {
     let client = Client::new([&node.client]).unwrap();
     for expected in ["false", "true"] {
         let (hits, _) = counts(&node);
-        for place in ["static", "local", "box", "text"] {
+        for place in ["static", "local", "box", "text", "large"] {
             let request = format!(r#"{{"flagged":{{"place":"{place}"}}}}"#);
             assert_eq!(ask_thrice(&client, &request).await, expected, "{place}");
         }
         assert!(counts(&node).0 > hits);
         apply(&client, &membership("join", 9, "")).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_log_says_once_why_users_share_no_run_after_an_access_check() {
+    let node = Node::temporary(&[]).with_machine("m", &component("rooms"));
+    let client = Client::new([&node.client]).unwrap();
+    let flagged = |place: &str| format!(r#"{{"flagged":{{"place":"{place}"}}}}"#);
+    apply(&client, &membership("join", 9, "")).await;
+    for (request, side_effects, personal) in [
+        (page("private", 9, 1), 0, 0),
+        (page("unshared", 9, 1), 0, 0),
+        // This check outgrows the first buffer of the library's allocator.
+        (flagged("nowhere"), 0, 0),
+        (flagged("static"), 1, 0),
+        (flagged("local"), 1, 0),
+        (bare("memberships"), 1, 1),
+    ] {
+        ask_thrice(&client, &request).await;
+        let log = node.run(["machine", "logs", "m"]).ok().to_owned();
+        let counts = ["changes a variable", "reads the user after"].map(|text| log.matches(text).count());
+        assert_eq!(counts, [side_effects, personal], "{request}: {log}");
     }
 }
 

@@ -55,8 +55,8 @@ def counted() -> bool:
 
 
 @access_check
-def narrowed(rooms: list[int]) -> bool:
-    if (9, "") in members:
+def narrowed(ctx: Context, rooms: list[int]) -> bool:
+    if (9, ctx.user or "") in members:
         rooms.append(9)
     return True
 
@@ -67,9 +67,9 @@ def impure() -> bool:
 
 
 @query
-def filtered() -> bool:
+def filtered(ctx: Context) -> bool:
     rooms: list[int] = []
-    return narrowed(rooms) and bool(rooms)
+    return narrowed(ctx, rooms) and bool(rooms)
 
 
 class Session:

@@ -33,13 +33,13 @@ let checks = 0;
 const counted = accessCheck(() => ++checks > 0);
 export const impure = query({ returns: t.bool }, () => counted() && checks > 0);
 
-const narrowed = accessCheck((filter: { room?: number }) => {
-  if (members.has([9, ""])) filter.room = 9;
+const narrowed = accessCheck((filter: { room?: number }, { user }: QueryContext) => {
+  if (members.has([9, user ?? ""])) filter.room = 9;
   return true;
 });
-export const filtered = query({ returns: t.bool }, () => {
+export const filtered = query({ returns: t.bool }, (_, context) => {
   const filter = {};
-  return narrowed(filter) && "room" in filter;
+  return narrowed(filter, context) && "room" in filter;
 });
 
 let isFlagged = false;

@@ -2,6 +2,7 @@
 package machine
 
 import (
+	"log"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -26,11 +27,14 @@ var (
 		return ok && joined == room
 	})
 
-	// The build takes this literal for a constant, so the node must notice the write.
-	checks   = []int{0}
-	counted  = guest.AccessCheck(func(_ *guest.View, step int) bool { return copy(checks, []int{step}) > 0 })
+	// The build does not look into other libraries, so the node must notice this write.
+	prefixed = guest.AccessCheck(func(_ *guest.View, prefix string) bool {
+		log.SetPrefix(prefix)
+		return true
+	})
 	narrowed = guest.AccessCheck(func(view *guest.View, room *uint32) bool {
-		*room, _ = members.Get(view, "")
+		user, _ := view.User()
+		*room, _ = members.Get(view, user)
 		return true
 	})
 )
@@ -42,7 +46,7 @@ func init() {
 	guest.Command("join(room, user)", func(ctx *guest.Context, room uint32, user string) { members.Set(ctx, user, room) }, "")
 	guest.Command("leave(room, user)", func(ctx *guest.Context, _ uint32, user string) { members.Delete(ctx, user) }, "")
 	guest.Query("private(room, limit)", private, "")
-	guest.Query("impure()", func(view *guest.View) bool { return counted(view, 1) && checks[0] > 0 }, "")
+	guest.Query("impure()", func(view *guest.View) bool { return prefixed(view, "x") && log.Prefix() == "x" }, "")
 	guest.Query("filtered()", func(view *guest.View) bool {
 		var room uint32
 		return narrowed(view, &room) && room == 9
