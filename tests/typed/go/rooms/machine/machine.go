@@ -2,7 +2,7 @@
 package machine
 
 import (
-	"log"
+	"errors"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -28,8 +28,8 @@ var (
 	})
 
 	// The build does not look into other libraries, so the node must notice this write.
-	prefixed = guest.AccessCheck(func(_ *guest.View, prefix string) bool {
-		log.SetPrefix(prefix)
+	replaced = guest.AccessCheck(func(_ *guest.View, text string) bool {
+		errors.ErrUnsupported = errors.New(text)
 		return true
 	})
 	narrowed = guest.AccessCheck(func(view *guest.View, room *uint32) bool {
@@ -46,7 +46,9 @@ func init() {
 	guest.Command("join(room, user)", func(ctx *guest.Context, room uint32, user string) { members.Set(ctx, user, room) }, "")
 	guest.Command("leave(room, user)", func(ctx *guest.Context, _ uint32, user string) { members.Delete(ctx, user) }, "")
 	guest.Query("private(room, limit)", private, "")
-	guest.Query("impure()", func(view *guest.View) bool { return prefixed(view, "x") && log.Prefix() == "x" }, "")
+	guest.Query("impure()", func(view *guest.View) bool {
+		return replaced(view, "x") && errors.ErrUnsupported.Error() == "x"
+	}, "")
 	guest.Query("filtered()", func(view *guest.View) bool {
 		var room uint32
 		return narrowed(view, &room) && room == 9
