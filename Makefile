@@ -95,7 +95,7 @@ test-clients: prepare ## compare with a real etcd, and run etcd's clients: etcdc
 
 .PHONY: test-kubernetes
 test-kubernetes: prepare ## run Kubernetes' storage tests and CoreDNS on etcd's API
-	tests/etcd/install go coredns kubernetes
+	tests/etcd/install go python coredns kubernetes
 	$(CARGO_TEST) --test etcd -- --ignored coredns_ kubernetes_
 
 # The ignored tests of the command line, except those of test-disks and test-s3. Parts of their names select a language.
