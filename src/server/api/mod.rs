@@ -56,12 +56,7 @@ use tonic_reflection::server::{v1, v1alpha};
 
 use self::audit::AuditLog;
 use self::auth::Admitting;
-use self::auth::account::AccountService;
-use self::auth::applications::ApplicationsService;
-use self::auth::end_users::EndUsersService;
-use self::auth::issuers::IssuersService;
 use self::auth::passwords::Passwords;
-use self::auth::users::UsersService;
 use self::connection::Protocols;
 use self::ending::UntilStop;
 use self::grpc::health::NodeHealth;
@@ -123,6 +118,13 @@ type GrpcResult<T> = Result<Response<T>, Status>;
 
 /// Completes when the server stops.
 type Stopping = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+/// Implements Statehouse's gRPC services, each in a file of `grpc` or `auth`.
+///
+/// They share a type, because `async_trait` makes the compiler prove again for each type that the whole node
+/// is `Send`. That takes seconds for each.
+#[derive(Clone)]
+struct GrpcServices(Arc<ServiceContext>);
 
 /// State that all services share.
 struct ServiceContext {
@@ -529,23 +531,24 @@ fn services(context: &Arc<ServiceContext>) -> Result<Routes, Error> {
     let Limits { command_bytes_max, query_bytes_max, .. } = context.limits;
     let message_bytes_max = usize::try_from(command_bytes_max.max(query_bytes_max) + OVERHEAD_BYTES)
         .map_err(|_| Error::Invalid("limits.command_bytes_max is over this computer's memory".into()))?;
-    let backups = BackupsServer::new(grpc::backups::BackupsService(context.clone()));
-    let balancing = BalancingServer::new(grpc::balancing::BalancingService(context.clone()));
-    let commands = CommandsServer::new(grpc::commands::CommandsService(context.clone()));
-    let destinations = DestinationsServer::new(grpc::destinations::DestinationsService(context.clone()));
-    let leases = LeasesServer::new(grpc::leases::LeasesService(context.clone()));
-    let live = LiveQueriesServer::new(grpc::live::LiveService(context.clone()));
-    let machines = MachinesServer::new(grpc::machines::MachinesService(context.clone()));
-    let members = MembersServer::new(grpc::members::MembersService(context.clone()));
-    let modules = ModulesServer::new(grpc::modules::ModulesService(context.clone()));
-    let nodes = NodesServer::new(grpc::nodes::NodesService(context.clone()));
-    let outboxes = OutboxesServer::new(grpc::outboxes::OutboxesService(context.clone()));
-    let replays = ReplaysServer::new(grpc::replays::ReplaysService(context.clone()));
-    let rehearsals = RehearsalsServer::new(grpc::rehearsals::RehearsalsService(context.clone()));
-    let sessions = SessionsServer::new(grpc::sessions::SessionsService(context.clone()));
-    let tables = TablesServer::new(grpc::tables::TablesService(context.clone()));
-    let users = UsersServer::new(UsersService(context.clone()));
-    let watches = WatchesServer::new(grpc::watches::WatchesService(context.clone()));
+    let grpc = GrpcServices(context.clone());
+    let backups = BackupsServer::new(grpc.clone());
+    let balancing = BalancingServer::new(grpc.clone());
+    let commands = CommandsServer::new(grpc.clone());
+    let destinations = DestinationsServer::new(grpc.clone());
+    let leases = LeasesServer::new(grpc.clone());
+    let live = LiveQueriesServer::new(grpc.clone());
+    let machines = MachinesServer::new(grpc.clone());
+    let members = MembersServer::new(grpc.clone());
+    let modules = ModulesServer::new(grpc.clone());
+    let nodes = NodesServer::new(grpc.clone());
+    let outboxes = OutboxesServer::new(grpc.clone());
+    let replays = ReplaysServer::new(grpc.clone());
+    let rehearsals = RehearsalsServer::new(grpc.clone());
+    let sessions = SessionsServer::new(grpc.clone());
+    let tables = TablesServer::new(grpc.clone());
+    let users = UsersServer::new(grpc.clone());
+    let watches = WatchesServer::new(grpc.clone());
     let (reflection, old_reflection) = reflection().map_err(|e| {
         Error::FailedPrecondition(format!("cannot decode the descriptors of the services: {e}"))
     })?;
@@ -562,7 +565,7 @@ fn services(context: &Arc<ServiceContext>) -> Result<Routes, Error> {
                 .accept_compressed(Gzip),
         )
         .add_service(balancing.accept_compressed(Gzip))
-        .add_service(CallsServer::new(grpc::calls::CallsService(context.clone())).accept_compressed(Gzip))
+        .add_service(CallsServer::new(grpc.clone()).accept_compressed(Gzip))
         .add_service(nodes.accept_compressed(Gzip))
         .add_service(members.accept_compressed(Gzip))
         .add_service(outboxes.accept_compressed(Gzip))
@@ -572,10 +575,10 @@ fn services(context: &Arc<ServiceContext>) -> Result<Routes, Error> {
         .add_service(sessions.accept_compressed(Gzip))
         .add_service(tables.max_decoding_message_size(message_bytes_max).accept_compressed(Gzip))
         .add_service(users.accept_compressed(Gzip))
-        .add_service(AccountServer::new(AccountService(context.clone())).accept_compressed(Gzip))
-        .add_service(EndUsersServer::new(EndUsersService(context.clone())).accept_compressed(Gzip))
-        .add_service(ApplicationsServer::new(ApplicationsService(context.clone())).accept_compressed(Gzip))
-        .add_service(IssuersServer::new(IssuersService(context.clone())).accept_compressed(Gzip))
+        .add_service(AccountServer::new(grpc.clone()).accept_compressed(Gzip))
+        .add_service(EndUsersServer::new(grpc.clone()).accept_compressed(Gzip))
+        .add_service(ApplicationsServer::new(grpc.clone()).accept_compressed(Gzip))
+        .add_service(IssuersServer::new(grpc).accept_compressed(Gzip))
         .add_service(watches.accept_compressed(Gzip))
         .add_service(UntilStop::new(reflection, context, stopped))
         .add_service(UntilStop::new(old_reflection, context, stopped))

@@ -1,7 +1,5 @@
 //! The gRPC service `Account`: users change their own passwords, and revoke their own tokens.
 
-use std::sync::Arc;
-
 use tonic::Request;
 
 use super::issuers::changed;
@@ -9,13 +7,10 @@ use super::{Caller, Refusal, users};
 use crate::access::v1::account_server::Account;
 use crate::access::v1::{AccessChanged, ChangePasswordRequest, RevokeTokensRequest};
 use crate::access::{self, RulesChange, UserRecord};
-use crate::api::{GrpcResult, ServiceContext, refused};
+use crate::api::{GrpcResult, GrpcServices, refused};
 use crate::error::Error;
 
-/// Implements the gRPC service `Account`.
-pub struct AccountService(pub Arc<ServiceContext>);
-
-impl AccountService {
+impl GrpcServices {
     fn user<M>(&self, request: &Request<M>) -> Result<String, Error> {
         users::check_enabled(&self.0.node.rules())?;
         let caller = Caller::of(request.extensions());
@@ -46,7 +41,7 @@ impl AccountService {
 }
 
 #[tonic::async_trait]
-impl Account for AccountService {
+impl Account for GrpcServices {
     async fn change_password(&self, request: Request<ChangePasswordRequest>) -> GrpcResult<AccessChanged> {
         changed(self.set_password(request).await)
     }

@@ -1,7 +1,5 @@
 //! The gRPC service `Applications`: lists and changes the records of `deploy`.
 
-use std::sync::Arc;
-
 use tonic::{Request, Response};
 
 use super::Caller;
@@ -11,15 +9,12 @@ use crate::access::v1::{AccessChanged, ApplicationChanged, BindingChange, ListAp
 use crate::access::{
     ApplicationChange, ApplicationList, ApplicationPart, BindingAction, EnvironmentRole, PartKind, Right,
 };
-use crate::api::{GrpcResult, ServiceContext, audit, refused};
+use crate::api::{GrpcResult, GrpcServices, audit, refused};
 use crate::error::Error;
 use crate::node::Node;
 
-/// Implements the gRPC service `Applications`.
-pub struct ApplicationsService(pub Arc<ServiceContext>);
-
 #[tonic::async_trait]
-impl Applications for ApplicationsService {
+impl Applications for GrpcServices {
     async fn list(&self, request: Request<ListApplicationsRequest>) -> GrpcResult<ApplicationList> {
         let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
         let mut list = node.applications().await.map_err(refused)?;

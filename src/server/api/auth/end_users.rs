@@ -1,7 +1,5 @@
 //! The gRPC service `EndUsers`: bans and erases end users.
 
-use std::sync::Arc;
-
 use tonic::{Request, Response};
 
 use super::issuers::changed;
@@ -10,13 +8,10 @@ use crate::access::v1::end_users_server::EndUsers;
 use crate::access::v1::{
     AccessChanged, BanList, EraseRequest, EraseResponse, ListBansRequest, UnbanRequest, UserBan,
 };
-use crate::api::{GrpcResult, ServiceContext, audit, refused};
-
-/// Implements the gRPC service `EndUsers`.
-pub struct EndUsersService(pub Arc<ServiceContext>);
+use crate::api::{GrpcResult, GrpcServices, audit, refused};
 
 #[tonic::async_trait]
-impl EndUsers for EndUsersService {
+impl EndUsers for GrpcServices {
     async fn ban(&self, request: Request<UserBan>) -> GrpcResult<AccessChanged> {
         let ban = request.into_inner();
         note("ban", &ban.user);

@@ -1,18 +1,13 @@
 //! The gRPC service `Issuers`: lists and changes the providers of end users, and the anonymous role.
 
-use std::sync::Arc;
-
 use tonic::{Request, Response};
 
 use crate::access::v1::issuers_server::Issuers;
 use crate::access::v1::{AccessChanged, IssuerName, ListIssuersRequest, SetIssuerRequest};
 use crate::access::{AnonymousAccess, Issuer, PublicAccess};
-use crate::api::{GrpcResult, ServiceContext, audit, refused};
+use crate::api::{GrpcResult, GrpcServices, audit, refused};
 use crate::error::Error;
 use crate::oidc;
-
-/// Implements the gRPC service `Issuers`.
-pub struct IssuersService(pub Arc<ServiceContext>);
 
 /// The response to a change, given the nodes that have not applied it yet.
 pub(super) fn changed(late_nodes: Result<Vec<String>, Error>) -> GrpcResult<AccessChanged> {
@@ -33,7 +28,7 @@ fn note_issuer(issuer: &Issuer, same_users: bool) {
 }
 
 #[tonic::async_trait]
-impl Issuers for IssuersService {
+impl Issuers for GrpcServices {
     async fn list(&self, _: Request<ListIssuersRequest>) -> GrpcResult<PublicAccess> {
         self.0.node.confirm_rules().await;
         Ok(Response::new(self.0.node.public_access()))

@@ -1,6 +1,5 @@
 //! The gRPC service `Users`: logs in, lists and changes users and roles.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tonic::{Request, Response};
@@ -11,7 +10,7 @@ use crate::access::{
 };
 use crate::api::http::dev_login;
 use crate::api::socket::ClientInfo;
-use crate::api::{GrpcResult, PAGE_MAX, ServiceContext, audit, page, refused};
+use crate::api::{GrpcResult, GrpcServices, PAGE_MAX, ServiceContext, audit, page, refused};
 use crate::error::{Error, Fault};
 use crate::node::Node;
 use crate::proto::v1::change_users_request::Change;
@@ -25,9 +24,6 @@ const TOKEN_TTL: Duration = Duration::from_secs(24 * 3_600);
 const TOKEN_TTL_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3_600);
 /// Maximum number of roles in one response. Their grants can be large.
 const ROLES_PAGE_MAX: usize = 100;
-
-/// Implements the gRPC service `Users`.
-pub struct UsersService(pub Arc<ServiceContext>);
 
 /// Issues a token for `user` under `rules` that is valid for `ttl`.
 ///
@@ -104,7 +100,7 @@ async fn new_user(name: String, password: String, roles: Vec<String>) -> Result<
     Ok(UserRecord { password: hash(password).await?, name, roles, ..UserRecord::default() })
 }
 
-impl UsersService {
+impl GrpcServices {
     /// Converts a change that a client asks for. Passwords do not get further than this.
     async fn action(&self, change: Change, caller: &Caller) -> Result<RulesChange, Error> {
         let membership = |UserRole { user, role }: UserRole| Membership { user, role };
@@ -153,7 +149,7 @@ impl UsersService {
 }
 
 #[tonic::async_trait]
-impl Users for UsersService {
+impl Users for GrpcServices {
     async fn login(&self, request: Request<v1::LoginRequest>) -> GrpcResult<v1::Token> {
         if let Some(token) = dev_login::log_in(&self.0, &request).map_err(refused)? {
             return Ok(Response::new(token));

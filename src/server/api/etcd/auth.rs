@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tonic::{Request, Response, Status};
 
-use super::context::EtcdContext;
+use super::context::EtcdServices;
 use super::status::{self, EtcdError};
 use crate::access::{GrantChange, Membership, ROOT, Right, RoleGrant, RoleRecord, RulesChange, UserRecord};
 use crate::api::auth::{Caller, users};
@@ -25,9 +25,6 @@ const FIRST_REVISION: u64 = 1;
 /// The end of a range that goes to the last key.
 const LAST: &[u8] = &[0];
 
-/// Implements etcd's service `Auth`.
-pub struct AuthService(pub(super) Arc<EtcdContext>);
-
 /// etcd's errors for the outcomes that a change can have.
 struct Errors {
     missing: EtcdError,
@@ -37,7 +34,7 @@ struct Errors {
 const OF_USERS: Errors = Errors { missing: status::USER_NOT_FOUND, exists: status::USER_EXISTS };
 const OF_ROLES: Errors = Errors { missing: status::ROLE_NOT_FOUND, exists: status::ROLE_EXISTS };
 
-impl AuthService {
+impl EtcdServices {
     /// Changes the rules, and returns the header of the answer.
     async fn change(&self, action: RulesChange, errors: &Errors) -> Result<Option<ResponseHeader>, Status> {
         let changed = users::change(&self.0.context, action).await;
@@ -124,7 +121,7 @@ fn is_range(permission: &Permission) -> bool {
 }
 
 #[tonic::async_trait]
-impl Auth for AuthService {
+impl Auth for EtcdServices {
     async fn auth_enable(&self, _: Request<pb::AuthEnableRequest>) -> GrpcResult<pb::AuthEnableResponse> {
         let rules = self.0.node().rules();
         let Some(root) = rules.users.get(ROOT) else { return Err(status::ROOT_USER_NOT_THERE.into()) };

@@ -1,11 +1,9 @@
 //! etcd's service `Cluster`: lists, removes and promotes members, which are the cluster's nodes. Members
 //! cannot be added or moved here: a node joins by itself, with its own address.
 
-use std::sync::Arc;
-
 use tonic::{Request, Response, Status};
 
-use super::context::EtcdContext;
+use super::context::{EtcdContext, EtcdServices};
 use super::status;
 use crate::api::{GrpcResult, audit};
 use crate::config::is_unspecified;
@@ -14,11 +12,8 @@ use crate::messages::MemberInfo;
 use crate::proto::etcd::etcdserverpb as pb;
 use crate::proto::etcd::etcdserverpb::cluster_server::Cluster;
 
-/// Implements etcd's service `Cluster`.
-pub struct ClusterService(pub(super) Arc<EtcdContext>);
-
 #[tonic::async_trait]
-impl Cluster for ClusterService {
+impl Cluster for EtcdServices {
     async fn member_add(&self, request: Request<pb::MemberAddRequest>) -> GrpcResult<pb::MemberAddResponse> {
         let urls = &request.get_ref().peer_ur_ls;
         if urls.is_empty() || !urls.iter().all(|url| is_peer_url(url)) {

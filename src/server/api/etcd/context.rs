@@ -18,6 +18,10 @@ use crate::machine::outcome::{Outcome, Refusal};
 use crate::messages::{Consistency, ReplicaInfo};
 use crate::node::Node;
 
+/// Implements etcd's services other than `KV` and `Watch`. They share a type for the same reason as
+/// [`GrpcServices`](crate::api::GrpcServices).
+pub(super) struct EtcdServices(pub(super) Arc<EtcdContext>);
+
 /// State that all of etcd's services share.
 pub(in crate::api) struct EtcdContext {
     pub(super) context: Arc<ServiceContext>,

@@ -1,8 +1,6 @@
 //! etcd's service `Election`: the candidate that is first in the queue for a name leads. The value of its key
 //! is what it proclaims.
 
-use std::sync::Arc;
-
 use crate::kv::messages::{
     DeleteRangeRequest, KeyValue, PutRequest, Request as Step, ResponseHeader, TxnRequest,
 };
@@ -11,7 +9,7 @@ use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::concurrency::{LockQueue, QueueEntry, created_at, prefix, step, to_status};
-use super::context::EtcdContext;
+use super::context::EtcdServices;
 use crate::api::GrpcResult;
 use crate::id::Revision;
 use crate::messages::{KeySpan, WatchSpec, Watched};
@@ -19,11 +17,8 @@ use crate::node::watches::Watch;
 use crate::proto::etcd::v3electionpb as pb;
 use crate::proto::etcd::v3electionpb::election_server::Election;
 
-/// Implements etcd's service `Election`.
-pub struct ElectionService(pub(super) Arc<EtcdContext>);
-
 #[tonic::async_trait]
-impl Election for ElectionService {
+impl Election for EtcdServices {
     type ObserveStream = BoxStream<pb::LeaderResponse>;
 
     async fn campaign(&self, request: Request<pb::CampaignRequest>) -> GrpcResult<pb::CampaignResponse> {

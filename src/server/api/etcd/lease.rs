@@ -1,13 +1,11 @@
 //! etcd's service `Lease`, in seconds where the machine counts milliseconds. Deadlines are in the log's time.
 
-use std::sync::Arc;
-
 use futures_util::FutureExt;
 use futures_util::stream::{self, StreamExt};
 use tonic::codegen::BoxStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::context::{EtcdContext, revision_of};
+use super::context::{EtcdContext, EtcdServices, revision_of};
 use super::methods::Form;
 use super::status;
 use crate::access::Right;
@@ -42,11 +40,8 @@ pub fn lifetime_ms(seconds: u64) -> u64 {
     TTL_MS_MAX.min(ms + 2 * cache_ttl_ms(ms))
 }
 
-/// Implements etcd's service `Lease`.
-pub struct LeaseService(pub(super) Arc<EtcdContext>);
-
 #[tonic::async_trait]
-impl Lease for LeaseService {
+impl Lease for EtcdServices {
     type LeaseKeepAliveStream = BoxStream<LeaseKeepAliveResponse>;
 
     async fn lease_grant(&self, request: Request<LeaseGrantRequest>) -> GrpcResult<LeaseGrantResponse> {

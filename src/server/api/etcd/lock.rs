@@ -1,20 +1,15 @@
 //! etcd's service `Lock`: the client that is first in the queue for a name holds the lock.
 
-use std::sync::Arc;
-
 use tonic::{Request, Response};
 
 use super::concurrency::LockQueue;
-use super::context::EtcdContext;
+use super::context::EtcdServices;
 use crate::api::GrpcResult;
 use crate::proto::etcd::v3lockpb as pb;
 use crate::proto::etcd::v3lockpb::lock_server::Lock;
 
-/// Implements etcd's service `Lock`.
-pub struct LockService(pub(super) Arc<EtcdContext>);
-
 #[tonic::async_trait]
-impl Lock for LockService {
+impl Lock for EtcdServices {
     async fn lock(&self, request: Request<pb::LockRequest>) -> GrpcResult<pb::LockResponse> {
         let store = LockQueue(self.0.called_by(request.extensions()));
         let pb::LockRequest { name, lease } = request.into_inner();

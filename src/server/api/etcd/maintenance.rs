@@ -1,12 +1,10 @@
 //! etcd's service `Maintenance`: status, hashes and snapshots. The node maintains its storage itself, so
 //! there is nothing to defragment, and no quota that could raise an alarm.
 
-use std::sync::Arc;
-
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
-use super::context::EtcdContext;
+use super::context::{EtcdContext, EtcdServices};
 use super::pages::Pages;
 use super::{CLUSTER_VERSION, VERSION, snapshot, status};
 use crate::access::{Keys, Right};
@@ -24,11 +22,8 @@ const HASHED_FIRST: &[u8] = b"keys";
 /// The compacted revision that `HashKV` reports for a store that was never compacted.
 const NEVER_COMPACTED: i64 = -1;
 
-/// Implements etcd's service `Maintenance`.
-pub struct MaintenanceService(pub(super) Arc<EtcdContext>);
-
 #[tonic::async_trait]
-impl Maintenance for MaintenanceService {
+impl Maintenance for EtcdServices {
     type SnapshotStream = BoxStream<pb::SnapshotResponse>;
 
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> GrpcResult<pb::AlarmResponse> {

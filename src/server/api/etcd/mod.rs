@@ -48,7 +48,7 @@ use tonic::Status;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::service::Routes;
 
-use self::context::EtcdContext;
+use self::context::{EtcdContext, EtcdServices};
 use self::dispatch::Dispatcher;
 use self::methods::Methods;
 use self::raw::RawServer;
@@ -79,8 +79,8 @@ pub(super) fn services(context: &Arc<ServiceContext>, machine: &str) -> Dispatch
     require_leader::look_out(etcd.clone(), lose);
     let kv = RawServer(kv::KvService(etcd.clone()));
     let watch = RawServer(watch::WatchService(etcd.clone()));
-    let lease = LeaseServer::new(lease::LeaseService(etcd.clone())).accept_compressed(Gzip);
-    let election = ElectionServer::new(election::ElectionService(etcd.clone())).accept_compressed(Gzip);
+    let lease = LeaseServer::new(EtcdServices(etcd.clone())).accept_compressed(Gzip);
+    let election = ElectionServer::new(EtcdServices(etcd.clone())).accept_compressed(Gzip);
     let health = NodeHealth::server(context, &HEALTH_SERVICES).accept_compressed(Gzip);
     let stopped = || status::STOPPED.into();
     let mut routes = Routes::builder();
@@ -88,13 +88,11 @@ pub(super) fn services(context: &Arc<ServiceContext>, machine: &str) -> Dispatch
         .add_service(kv.clone())
         .add_service(watch.clone())
         .add_service(UntilStop::new(lease, context, stopped))
-        .add_service(ClusterServer::new(cluster::ClusterService(etcd.clone())).accept_compressed(Gzip))
-        .add_service(
-            MaintenanceServer::new(maintenance::MaintenanceService(etcd.clone())).accept_compressed(Gzip),
-        )
-        .add_service(AuthServer::new(auth::AuthService(etcd.clone())).accept_compressed(Gzip))
+        .add_service(ClusterServer::new(EtcdServices(etcd.clone())).accept_compressed(Gzip))
+        .add_service(MaintenanceServer::new(EtcdServices(etcd.clone())).accept_compressed(Gzip))
+        .add_service(AuthServer::new(EtcdServices(etcd.clone())).accept_compressed(Gzip))
         .add_service(UntilStop::new(health, context, stopped))
-        .add_service(LockServer::new(lock::LockService(etcd.clone())).accept_compressed(Gzip))
+        .add_service(LockServer::new(EtcdServices(etcd.clone())).accept_compressed(Gzip))
         .add_service(UntilStop::new(election, context, stopped));
     let services = message_size::refuse_large(routes.routes().into_axum_router());
     let services = services.layer(from_fn_with_state(etcd.clone(), admit));

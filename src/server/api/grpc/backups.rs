@@ -1,21 +1,16 @@
 //! The gRPC service `Backups`: the steps of backups and restores.
 
-use std::sync::Arc;
-
 use prost::Message;
 use tonic::{Request, Response};
 
-use crate::api::{GrpcResult, ServiceContext, audit, refused};
+use crate::api::{GrpcResult, GrpcServices, audit, refused};
 use crate::backup::{self, BackupEndpoint, ImportStep};
 use crate::messages::backup::{ExportRequest, ImportRequest, RestoreMachine, StepResponse};
 use crate::proto::v1::backups_server::Backups;
 use crate::proto::v1::{ReadAccountsRequest, ReadAccountsResponse};
 
-/// Implements the gRPC service `Backups`.
-pub struct BackupsService(pub Arc<ServiceContext>);
-
 #[tonic::async_trait]
-impl Backups for BackupsService {
+impl Backups for GrpcServices {
     async fn export(&self, request: Request<ExportRequest>) -> GrpcResult<StepResponse> {
         let step = backup::step(request.into_inner().step).map_err(refused)?;
         self.0.node.export(step).await.map(Response::new).map_err(refused)

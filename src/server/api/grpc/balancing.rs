@@ -1,22 +1,17 @@
 //! The gRPC service `Balancing`: shows and steers the moves of leaders and replicas.
 
-use std::sync::Arc;
-
 use tonic::{Request, Response};
 
 use crate::access::Right;
 use crate::api::auth::Caller;
-use crate::api::{GrpcResult, ServiceContext, audit, refused};
+use crate::api::{GrpcResult, GrpcServices, audit, refused};
 use crate::catalog::BalanceSettings;
 use crate::node::{BalanceReport, MoveReport};
 use crate::proto::v1::balancing_server::Balancing;
 use crate::proto::v1::{self, BalanceOptions, BalanceStatus};
 
-/// Implements the gRPC service `Balancing`.
-pub struct BalancingService(pub Arc<ServiceContext>);
-
 #[tonic::async_trait]
-impl Balancing for BalancingService {
+impl Balancing for GrpcServices {
     async fn get(&self, _request: Request<v1::GetBalanceRequest>) -> GrpcResult<BalanceStatus> {
         Ok(Response::new(status(self.0.node.balance().await)))
     }

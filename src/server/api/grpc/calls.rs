@@ -1,23 +1,18 @@
 //! The gRPC service `Calls`: checks the rights to a machine's log and figures.
 
-use std::sync::Arc;
-
 use tonic::{Request, Response};
 
 use crate::access::Right;
 use crate::api::auth::Caller;
-use crate::api::{GrpcResult, ServiceContext, refused};
+use crate::api::{GrpcResult, GrpcServices, refused};
 use crate::messages::calls::calls_server::Calls;
 use crate::messages::calls::{
     GetFiguresRequest, GetFiguresResponse, ListHeaviestUsersRequest, ListHeaviestUsersResponse,
     ReadLogRequest, ReadLogResponse,
 };
 
-/// Implements the gRPC service `Calls`.
-pub struct CallsService(pub Arc<ServiceContext>);
-
 #[tonic::async_trait]
-impl Calls for CallsService {
+impl Calls for GrpcServices {
     async fn read_log(&self, request: Request<ReadLogRequest>) -> GrpcResult<ReadLogResponse> {
         let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
         let request = request.into_inner();

@@ -11,7 +11,7 @@ use crate::api::audit::{StreamEntries, code_of_result};
 use crate::api::auth::Caller;
 use crate::api::commands::{apply, query, trace_of};
 use crate::api::in_flight::{InFlight, StreamLimits, boxed, cutoff};
-use crate::api::{GrpcResult, ServiceContext, refused};
+use crate::api::{GrpcResult, GrpcServices, ServiceContext, refused};
 use crate::error::Error;
 use crate::messages::{Applied, QueryResponse};
 use crate::node::{Node, StreamOrder};
@@ -22,10 +22,7 @@ use crate::proto::{LEADER, UNORDERED, convert, status};
 /// Bytes that a request counts against the limit of its stream, in addition to its payload.
 const REQUEST_BYTES: usize = 64;
 
-/// Implements the gRPC service `Commands`.
-pub struct CommandsService(pub Arc<ServiceContext>);
-
-impl CommandsService {
+impl GrpcServices {
     /// The client of a request, and the node as its requests reach it.
     fn client(&self, extensions: &http::Extensions) -> (Node, Caller) {
         let caller = Caller::of(extensions);
@@ -64,7 +61,7 @@ impl StreamMachine {
 }
 
 #[tonic::async_trait]
-impl Commands for CommandsService {
+impl Commands for GrpcServices {
     type ApplyStreamStream = BoxStream<v1::ApplyStreamResponse>;
     type QueryStreamStream = BoxStream<v1::QueryStreamResponse>;
 

@@ -2,12 +2,10 @@
 //!
 //! Promises: no response or audit line has a secret, the value of a header, or the path or query of a URL.
 
-use std::sync::Arc;
-
 use prost::Message;
 use tonic::{Request, Response};
 
-use crate::api::{GrpcResult, ServiceContext, audit, page, refused};
+use crate::api::{GrpcResult, GrpcServices, audit, page, refused};
 use crate::catalog::{self, Destination, Header};
 use crate::error::Error;
 use crate::id::Digest;
@@ -23,10 +21,7 @@ const PAGE_MAX: usize = 100;
 type Changed = GrpcResult<v1::ChangeDestinationResponse>;
 type Compared = GrpcResult<v1::CompareDestinationResponse>;
 
-/// Implements the gRPC service `Destinations`.
-pub struct DestinationsService(pub Arc<ServiceContext>);
-
-impl DestinationsService {
+impl GrpcServices {
     async fn store(&self, (destination, keep_secrets): (Destination, bool)) -> Changed {
         note_action("set", &destination.name);
         let v1::Destination { name, origin, machines, secrets, .. } = describe(&destination);
@@ -67,7 +62,7 @@ impl DestinationsService {
 }
 
 #[tonic::async_trait]
-impl Destinations for DestinationsService {
+impl Destinations for GrpcServices {
     async fn set(&self, request: Request<v1::SetDestinationRequest>) -> Changed {
         self.store(requested(request.into_inner())).await
     }

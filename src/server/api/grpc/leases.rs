@@ -12,7 +12,7 @@ use crate::access::Right;
 use crate::api::audit::{StreamEntries, code_of_result};
 use crate::api::auth::Caller;
 use crate::api::in_flight::{InFlight, cutoff};
-use crate::api::{GrpcResult, ServiceContext, refused};
+use crate::api::{GrpcResult, GrpcServices, refused};
 use crate::error::Error;
 use crate::messages::{LeaseInfo, LeasePage};
 use crate::node::Node;
@@ -24,11 +24,8 @@ const LEASE_BYTES: usize = 8;
 /// Bytes that the rest of a message counts.
 const REQUEST_BYTES: usize = 64;
 
-/// Implements the gRPC service `Leases`.
-pub struct LeasesService(pub Arc<ServiceContext>);
-
 #[tonic::async_trait]
-impl Leases for LeasesService {
+impl Leases for GrpcServices {
     type KeepAliveStream = BoxStream<v1::KeepAliveResponse>;
 
     async fn grant(&self, request: Request<v1::GrantLeaseRequest>) -> GrpcResult<v1::GrantLeaseResponse> {

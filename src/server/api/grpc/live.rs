@@ -1,25 +1,20 @@
 //! The gRPC service `LiveQueries`.
 
-use std::sync::Arc;
-
 use futures_util::{StreamExt, stream};
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response};
 
 use crate::api::auth::Caller;
 use crate::api::live::{CallInput, LiveStream, StreamCall, StreamRequest};
-use crate::api::{GrpcResult, ServiceContext, refused};
+use crate::api::{GrpcResult, GrpcServices, refused};
 use crate::id::Index;
 use crate::node::{AcceptedEncodings, AnswerSyntax, EncodedAnswer, EncodedUpdate};
 use crate::proto::live::v1::answer::Outcome;
 use crate::proto::live::v1::live_queries_server::LiveQueries;
 use crate::proto::live::v1::{Call, Encoded, SubscribeRequest, SubscribeResponse};
 
-/// Implements the gRPC service `LiveQueries`.
-pub struct LiveService(pub Arc<ServiceContext>);
-
 #[tonic::async_trait]
-impl LiveQueries for LiveService {
+impl LiveQueries for GrpcServices {
     type SubscribeStream = BoxStream<SubscribeResponse>;
 
     async fn subscribe(&self, request: Request<SubscribeRequest>) -> GrpcResult<Self::SubscribeStream> {

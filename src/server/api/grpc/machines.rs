@@ -1,12 +1,10 @@
 //! The gRPC service `Machines`: creates, lists, maintains and deletes machines.
 
-use std::sync::Arc;
-
 use tonic::{Request, Response};
 
 use crate::access::Right;
 use crate::api::auth::Caller;
-use crate::api::{GrpcResult, PAGE_MAX, ServiceContext, audit, page, refused};
+use crate::api::{GrpcResult, GrpcServices, PAGE_MAX, audit, page, refused};
 use crate::catalog::REPLICAS_DEFAULT;
 use crate::construct;
 use crate::error::Error;
@@ -18,10 +16,7 @@ use crate::proto::v1;
 use crate::proto::v1::machines_server::Machines;
 use crate::tables::compare::Switch;
 
-/// Implements the gRPC service `Machines`.
-pub struct MachinesService(pub Arc<ServiceContext>);
-
-impl MachinesService {
+impl GrpcServices {
     /// Rejects a configuration or an upgrade's argument that is larger than a command may be.
     fn check_size(&self, subject: &str, bytes: usize) -> Result<(), Error> {
         let bytes_max = self.0.limits.command_bytes_max;
@@ -85,7 +80,7 @@ impl MachinesService {
 }
 
 #[tonic::async_trait]
-impl Machines for MachinesService {
+impl Machines for GrpcServices {
     async fn create(&self, request: Request<v1::CreateMachineRequest>) -> GrpcResult<v1::Machine> {
         let caller = Caller::of(request.extensions());
         let v1::CreateMachineRequest { name, module, configuration, replicas, settings } =

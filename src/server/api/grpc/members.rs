@@ -1,19 +1,14 @@
 //! The gRPC service `Members`: lists and changes the nodes of the cluster.
 
-use std::sync::Arc;
-
 use tonic::{Request, Response};
 
 use crate::address;
-use crate::api::{GrpcResult, ServiceContext, audit, refused};
+use crate::api::{GrpcResult, GrpcServices, audit, refused};
 use crate::config::{check_address, check_node_name};
 use crate::error::Error;
 use crate::messages::JoinRequest;
 use crate::proto::v1;
 use crate::proto::v1::members_server::Members;
-
-/// Implements the gRPC service `Members`.
-pub struct MembersService(pub Arc<ServiceContext>);
 
 fn introduction(request: v1::JoinRequest) -> Result<JoinRequest, Error> {
     check_node_name(&request.name).map_err(Error::Invalid)?;
@@ -26,7 +21,7 @@ fn introduction(request: v1::JoinRequest) -> Result<JoinRequest, Error> {
 
 #[deny(clippy::missing_trait_methods, reason = "the defaults only refuse")]
 #[tonic::async_trait]
-impl Members for MembersService {
+impl Members for GrpcServices {
     async fn list(&self, _request: Request<v1::ListMembersRequest>) -> GrpcResult<v1::ListMembersResponse> {
         let node = &self.0.node;
         let members = node.members().into_iter().map(Into::into).collect();

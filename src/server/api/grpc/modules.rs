@@ -1,11 +1,9 @@
 //! The gRPC service `Modules`: uploads, lists and deletes modules.
 
-use std::sync::Arc;
-
 use bytes::{Bytes, BytesMut};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::api::{GrpcResult, PAGE_MAX, ServiceContext, audit, page, parse_digest, refused};
+use crate::api::{GrpcResult, GrpcServices, PAGE_MAX, audit, page, parse_digest, refused};
 use crate::error::Error;
 use crate::id::Digest;
 use crate::messages::Push;
@@ -18,9 +16,6 @@ const LABEL_BYTES_MAX: usize = 255;
 
 /// The most modules in one request to delete them.
 const DELETIONS_MAX: usize = 1_000;
-
-/// Implements the gRPC service `Modules`.
-pub struct ModulesService(pub Arc<ServiceContext>);
 
 /// An upload in progress.
 #[derive(Debug)]
@@ -94,7 +89,7 @@ async fn receive(parts: &mut Streaming<v1::PushModuleRequest>, bytes_max: u64) -
 }
 
 #[tonic::async_trait]
-impl Modules for ModulesService {
+impl Modules for GrpcServices {
     async fn push(&self, request: Request<Streaming<v1::PushModuleRequest>>) -> GrpcResult<v1::Module> {
         // Further uploads wait here, so that at most `UPLOADS_MAX` modules are held in memory.
         let _turn = self.0.uploads.acquire().await;

@@ -1,20 +1,15 @@
 //! The gRPC service `Nodes`: reports the status of nodes.
 
-use std::sync::Arc;
-
 use tonic::{Request, Response};
 
 use crate::api::auth::Caller;
-use crate::api::{GrpcResult, ServiceContext, refused};
+use crate::api::{GrpcResult, GrpcServices, refused};
 use crate::proto::convert;
 use crate::proto::v1;
 use crate::proto::v1::nodes_server::Nodes;
 
-/// Implements the gRPC service `Nodes`.
-pub struct NodesService(pub Arc<ServiceContext>);
-
 #[tonic::async_trait]
-impl Nodes for NodesService {
+impl Nodes for GrpcServices {
     async fn status(&self, request: Request<v1::StatusRequest>) -> GrpcResult<v1::StatusResponse> {
         let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
         if caller.check_colleague(node).is_err() {

@@ -1,12 +1,10 @@
 //! The gRPC service `Outboxes`: lists, retries and drops the entries of outboxes, and pauses them.
 
-use std::sync::Arc;
-
 use tonic::{Request, Response, Status};
 
 use crate::access::Right;
 use crate::api::auth::Caller;
-use crate::api::{GrpcResult, ServiceContext, audit, refused};
+use crate::api::{GrpcResult, GrpcServices, audit, refused};
 use crate::construct;
 use crate::error::Error;
 use crate::messages::{OutboxChange, OutboxPage};
@@ -14,10 +12,7 @@ use crate::node::Repair;
 use crate::proto::v1;
 use crate::proto::v1::outboxes_server::Outboxes;
 
-/// Implements the gRPC service `Outboxes`.
-pub struct OutboxesService(pub Arc<ServiceContext>);
-
-impl OutboxesService {
+impl GrpcServices {
     async fn repair(
         &self,
         request: Request<v1::ChangeOutboxRequest>,
@@ -51,7 +46,7 @@ impl OutboxesService {
 }
 
 #[tonic::async_trait]
-impl Outboxes for OutboxesService {
+impl Outboxes for GrpcServices {
     async fn list(&self, request: Request<v1::ListOutboxRequest>) -> GrpcResult<OutboxPage> {
         let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
         let v1::ListOutboxRequest { machine, failed, after, limit } = request.into_inner();

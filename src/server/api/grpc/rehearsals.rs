@@ -1,21 +1,16 @@
 //! The gRPC service `Rehearsals`: tries upgrades on copies of machines.
 
-use std::sync::Arc;
-
 use tonic::{Request, Response, Status};
 
 use crate::access::Right;
 use crate::api::auth::Caller;
-use crate::api::{GrpcResult, ServiceContext, audit, refused};
+use crate::api::{GrpcResult, GrpcServices, audit, refused};
 use crate::error::Error;
 use crate::id::NodeId;
 use crate::proto::v1::rehearsals_server::Rehearsals;
 use crate::proto::v1::{self, RehearsalId, RehearsalProgress};
 
-/// Implements the gRPC service `Rehearsals`.
-pub struct RehearsalsService(pub Arc<ServiceContext>);
-
-impl RehearsalsService {
+impl GrpcServices {
     /// A rehearsal runs the caller's code on the machine's state, and its report shows any of that state.
     fn check(&self, caller: &Caller, machine: &str) -> Result<(), Status> {
         caller.check(&self.0.node, Right::Manage, machine)?;
@@ -31,7 +26,7 @@ impl RehearsalsService {
 }
 
 #[tonic::async_trait]
-impl Rehearsals for RehearsalsService {
+impl Rehearsals for GrpcServices {
     async fn start(
         &self,
         request: Request<v1::StartRehearsalRequest>,

@@ -1,21 +1,16 @@
 //! The gRPC service `Replays`: records replay files.
 
-use std::sync::Arc;
-
 use tonic::{Request, Response};
 
 use crate::access::Right;
 use crate::api::auth::Caller;
-use crate::api::{GrpcResult, ServiceContext, audit, refused};
+use crate::api::{GrpcResult, GrpcServices, audit, refused};
 use crate::node::{ReplayAnswer, ReplayQuery};
 use crate::proto::v1::replays_server::Replays;
 use crate::proto::v1::{RecordReplayRequest, RecordReplayResponse};
 
-/// Implements the gRPC service `Replays`.
-pub struct ReplaysService(pub Arc<ServiceContext>);
-
 #[tonic::async_trait]
-impl Replays for ReplaysService {
+impl Replays for GrpcServices {
     async fn record(&self, request: Request<RecordReplayRequest>) -> GrpcResult<RecordReplayResponse> {
         let (node, caller) = (&self.0.node, Caller::of(request.extensions()));
         let RecordReplayRequest { machine, from, to, crash, module, all_rows } = request.into_inner();

@@ -1,21 +1,17 @@
 //! The gRPC service `Sessions`: opens and closes sessions. Their commands go through `Commands`; `Leases`
 //! keeps them alive.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tonic::{Request, Response};
 
 use crate::api::auth::Caller;
-use crate::api::{GrpcResult, ServiceContext, refused};
+use crate::api::{GrpcResult, GrpcServices, refused};
 use crate::proto::v1;
 use crate::proto::v1::sessions_server::Sessions;
 
-/// Implements the gRPC service `Sessions`.
-pub struct SessionsService(pub Arc<ServiceContext>);
-
 #[tonic::async_trait]
-impl Sessions for SessionsService {
+impl Sessions for GrpcServices {
     async fn open(&self, request: Request<v1::OpenSessionRequest>) -> GrpcResult<v1::OpenSessionResponse> {
         let caller = Caller::of(request.extensions());
         let v1::OpenSessionRequest { machine, ttl_ms } = request.into_inner();

@@ -1,12 +1,10 @@
 //! The gRPC service `Tables`: checks the rights of operators' reads and writes, and audits them.
 
-use std::sync::Arc;
-
 use tonic::{Request, Response, Status};
 
 use crate::access::Right;
 use crate::api::auth::Caller;
-use crate::api::{GrpcResult, ServiceContext, audit, refused};
+use crate::api::{GrpcResult, GrpcServices, audit, refused};
 use crate::id::ClusterVersion;
 use crate::node::{TableWrite, TablesAnswer, TablesQuery};
 use crate::proto::tables::tables_server::Tables;
@@ -16,10 +14,7 @@ use crate::proto::tables::{
     WriteResponse,
 };
 
-/// Implements the gRPC service `Tables`.
-pub struct TablesService(pub Arc<ServiceContext>);
-
-impl TablesService {
+impl GrpcServices {
     async fn read_rows(&self, caller: Caller, query: TablesQuery) -> Result<TablesAnswer, Status> {
         let node = &self.0.node;
         caller.check(node, Right::Manage, query.target().0)?;
@@ -52,7 +47,7 @@ impl TablesService {
 }
 
 #[tonic::async_trait]
-impl Tables for TablesService {
+impl Tables for GrpcServices {
     async fn describe(&self, request: Request<DescribeRequest>) -> GrpcResult<DescribeResponse> {
         let (node, machine) = (&self.0.node, &request.get_ref().machine);
         Caller::of(request.extensions()).check_seen(node, machine)?;

@@ -5,7 +5,6 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::stream::Stream;
@@ -15,7 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::api::auth::{Caller, WatchRights};
 use crate::api::watch_set::{WatchSet, WatchUpdate};
-use crate::api::{GrpcResult, ServiceContext, Stopping, refused};
+use crate::api::{GrpcResult, GrpcServices, Stopping, refused};
 use crate::error::Error;
 use crate::messages::{WatchSpec, Watched};
 use crate::node::Node;
@@ -31,11 +30,8 @@ const CHOSEN_IDS: u64 = 1 << 63;
 /// While this many responses wait, no request is read.
 const WAITING_RESPONSES_MAX: usize = 1_024;
 
-/// Implements the gRPC service `Watches`.
-pub struct WatchesService(pub Arc<ServiceContext>);
-
 #[tonic::async_trait]
-impl Watches for WatchesService {
+impl Watches for GrpcServices {
     type WatchStream = BoxStream<WatchResponse>;
 
     async fn watch(&self, requests: Request<Streaming<v1::WatchRequest>>) -> GrpcResult<Self::WatchStream> {

@@ -1,4 +1,4 @@
-//! Logins, leases and sessions. Each request is a call of its gRPC service, within this process.
+//! Logins, leases and services. Each request is a call of its gRPC service, within this process.
 
 use axum::body::Body;
 use axum::http::StatusCode;
@@ -11,9 +11,7 @@ use super::input::{BodyLimit, QueryString, parse_number};
 use super::problem::Problem;
 use super::route::ResourceAction;
 use super::{Admitted, JSON, response};
-use crate::api::auth::users::UsersService;
-use crate::api::grpc::leases::LeasesService;
-use crate::api::grpc::sessions::SessionsService;
+use crate::api::GrpcServices;
 use crate::api::proxies::copy_forwarded_for;
 use crate::error::Error;
 use crate::interface::{Field, Function, Type};
@@ -31,7 +29,7 @@ impl Admitted<'_> {
         let text = |name: &str| fields[name].as_str().unwrap_or_default().to_owned();
         let request =
             self.grpc(v1::LoginRequest { user: text("user"), password: text("password"), ttl_ms: 0 });
-        let token = UsersService(self.api.context.clone()).login(request).await?.into_inner();
+        let token = GrpcServices(self.api.context.clone()).login(request).await?.into_inner();
         Ok(json_response(&json!({ "token": token.token, "expires-ms": token.expires_at_ms.to_string() })))
     }
 
@@ -55,33 +53,32 @@ impl Admitted<'_> {
             _ => self.read_fields(body, &[]).await.map(|_| 0)?,
         };
         let _busy = self.begin_call()?;
-        let (context, machine) = (&self.api.context, machine.to_owned());
-        let (leases, sessions) = (LeasesService(context.clone()), SessionsService(context.clone()));
+        let (services, machine) = (GrpcServices(self.api.context.clone()), machine.to_owned());
         match action {
             ResourceAction::Grant => {
                 let granted =
-                    leases.grant(self.grpc(v1::GrantLeaseRequest { machine, ttl_ms, id: 0 })).await?;
+                    services.grant(self.grpc(v1::GrantLeaseRequest { machine, ttl_ms, id: 0 })).await?;
                 Ok(json_response(&json!({ "id": granted.get_ref().id.to_string() })))
             }
             ResourceAction::Renew(id) => {
                 let ended =
                     format!("the machine {machine:?} has no lease {id}: it has ended, or never existed");
                 let renewed =
-                    leases.renew(self.grpc(v1::RenewLeasesRequest { machine, leases: vec![id] })).await?;
+                    services.renew(self.grpc(v1::RenewLeasesRequest { machine, leases: vec![id] })).await?;
                 let left_ms = renewed.get_ref().ttls_ms.first().filter(|left_ms| **left_ms > 0);
                 Ok(json_response(&json!({ "ttl-ms": left_ms.ok_or(Error::NotFound(ended))?.to_string() })))
             }
             ResourceAction::Revoke(id) => {
-                leases.revoke(self.grpc(v1::RevokeLeaseRequest { machine, id })).await?;
+                services.revoke(self.grpc(v1::RevokeLeaseRequest { machine, id })).await?;
                 Ok(StatusCode::NO_CONTENT.into_response())
             }
             ResourceAction::OpenSession => {
-                let opened = sessions.open(self.grpc(v1::OpenSessionRequest { machine, ttl_ms })).await?;
+                let opened = services.open(self.grpc(v1::OpenSessionRequest { machine, ttl_ms })).await?;
                 let v1::OpenSessionResponse { session, window, .. } = opened.into_inner();
                 Ok(json_response(&json!({ "id": session.to_string(), "window": window.to_string() })))
             }
             ResourceAction::CloseSession(session) => {
-                sessions.close(self.grpc(v1::CloseSessionRequest { machine, session })).await?;
+                services.close(self.grpc(v1::CloseSessionRequest { machine, session })).await?;
                 Ok(StatusCode::NO_CONTENT.into_response())
             }
         }
