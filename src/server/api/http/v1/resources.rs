@@ -1,4 +1,4 @@
-//! Logins, leases and services. Each request is a call of its gRPC service, within this process.
+//! Logins, leases and sessions. Each request is a call of its gRPC service, within this process.
 
 use axum::body::Body;
 use axum::http::StatusCode;
