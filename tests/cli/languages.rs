@@ -391,6 +391,12 @@ fn build_command(project: &Path) -> Command {
     command
 }
 
+/// The lines of a build's standard error, without those that only a first or slow build prints.
+fn messages_of(build: &Done) -> Vec<&str> {
+    let is_progress = |line: &str| line.starts_with("installing ") || line.ends_with(" s so far)");
+    build.stderr.lines().filter(|line| !is_progress(line)).collect()
+}
+
 #[test]
 fn an_import_from_a_crate_is_reported_with_its_line_and_dependency_path() {
     let files = [

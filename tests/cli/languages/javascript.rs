@@ -7,7 +7,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{build, in_project, new_project, new_typed_project, optional_imports, path};
+use super::{build, in_project, messages_of, new_project, new_typed_project, optional_imports, path};
 use crate::harness::process::{Done, assert_has, directory, finish, program, write_file};
 
 /// A project of `module new`.
@@ -60,8 +60,7 @@ impl Project {
     fn is_refused(&self, parts: &[&str]) {
         let done = self.run(program().args(["module", "build"]));
         done.failed(1, parts);
-        let lines = done.stderr.lines().filter(|line| !line.starts_with("installing "));
-        assert_eq!(lines.count(), 1, "{}", done.stderr);
+        assert_eq!(messages_of(&done).len(), 1, "{}", done.stderr);
     }
 
     /// The optional interfaces that the built component imports.

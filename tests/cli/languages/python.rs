@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::{
-    append, builds_unless_strict, copy_fixture, in_project, new_project, path, plays_its_scenario,
-    write_script,
+    append, builds_unless_strict, copy_fixture, in_project, messages_of, new_project, path,
+    plays_its_scenario, write_script,
 };
 use crate::harness::process::{assert_has, directory, finish, program, write_file};
 
@@ -124,7 +124,7 @@ fn a_package_of_the_system_is_not_taken() {
     let refused = finish(&mut build(&project));
     let line = "machine.py:2: there is no module `pip` in the project or its .venv; add the package to \
                 requirements.txt";
-    assert_eq!((refused.code, refused.stderr.trim_end()), (1, format!("error: {line}").as_str()));
+    assert_eq!((refused.code, messages_of(&refused)), (1, vec![format!("error: {line}").as_str()]));
 }
 
 #[test]
