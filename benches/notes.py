@@ -125,6 +125,9 @@ class Bench(ExitStack):
 
 
 def compare(bench: Bench, servers: dict[str, str], load: str, rounds: int, seconds: int) -> None:
+    # An uncounted round warms the servers up. Node, for one, compiles its code while it runs.
+    for address in servers.values():
+        bench.load(address, load, seconds)
     runs = [{name: bench.load(at, load, seconds) for name, at in servers.items()} for _ in range(rounds)]
     for name in servers:
         rates, waits = zip(*(run[name] for run in runs), strict=True)
