@@ -17,6 +17,11 @@ pub fn files_with(directory: &Path, extension: &str) -> Vec<PathBuf> {
     paths
 }
 
+/// The total size of a directory's files with this extension.
+pub fn bytes_of_files(directory: &Path, extension: &str) -> u64 {
+    files_with(directory, extension).iter().flat_map(|path| path.metadata()).map(|file| file.len()).sum()
+}
+
 /// Flips one bit, this many percent into a file.
 pub fn flip_bit(path: &Path, percent: u64) {
     let file = File::options().read(true).write(true).open(path).expect("a file");

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::faults::value;
-use crate::harness::damage::files_with;
+use crate::harness::damage::bytes_of_files;
 use crate::harness::process::{memory_bytes, write_file};
 use crate::harness::queries::filling;
 use crate::text::{guest_text, stored};
@@ -31,13 +31,7 @@ fn deleted_rows_give_their_disk_back_without_further_writes() {
     let config = write_file(root.path(), "node.toml", "[storage]\nflush_interval_ms = 2000\n");
     let node = start(root.path(), "a", &["--bootstrap", "--config", &config])
         .with_machine("shop", &component("lots"));
-    let bytes = || {
-        files_with(&root.path().join("a/state"), "sst")
-            .iter()
-            .flat_map(|file| file.metadata())
-            .map(|file| file.len())
-            .sum::<u64>()
-    };
+    let bytes = || bytes_of_files(&root.path().join("a/state"), "sst");
     import_lots(&node, 0..400).unwrap();
     WAIT.until("the rows are on the disk", || bytes() > 2 << 20);
     delete_lots(&node, 0..400);

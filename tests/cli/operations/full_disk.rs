@@ -5,6 +5,7 @@ use statehouse::error::Error;
 
 use super::*;
 use crate::faults::{put, value};
+use crate::harness::damage::bytes_of_files;
 use crate::harness::small_disk::{SmallDisk, occupy};
 
 /// Puts keys at about 30 MB a second until they are refused, and returns the reason.
@@ -121,11 +122,19 @@ fn deleting_rows_frees_the_full_disk_of_a_typed_machine() {
     let _disk = SmallDisk::mount(root.path(), "512m");
     let node = start(root.path(), "a", &["--bootstrap"]).with_machine("shop", &component("lots"));
     aging::import_lots(&node, 0..6_000).unwrap();
+    // A restart removes the rows from the log. Later, that alone would free the disk.
+    node.stop();
+    let node = start(root.path(), "a", &[]);
+    let log = root.path().join("a/log");
+    WAIT.until("the log is small", || bytes_of_files(&log, "sst") + bytes_of_files(&log, "log") < 4 << 20);
+    // A running compaction holds space too.
     node.stop();
     occupy(&root.path().join("other"), 120 << 20);
     let node = start(root.path(), "a", &[]);
-    assert!(aging::import_lots(&node, 0..1).unwrap_err().contains("statehouse table delete"));
+    let refusal = || aging::import_lots(&node, 0..1).expect_err("the disk is full");
+    assert!(refusal().contains("statehouse table delete"));
     aging::delete_lots(&node, 0..10);
+    assert!(refusal().contains("is full"));
     assert_eq!(
         node.run(["table", "clear", "shop", "lots", "--yes", "--timeout=600"]).ok(),
         "rows deleted: 5990"

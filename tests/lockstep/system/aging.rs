@@ -11,7 +11,7 @@ use statehouse::id::Index;
 
 use super::trial::{Trial, finish};
 use super::{System, WAIT};
-use crate::harness::damage::files_with;
+use crate::harness::damage::bytes_of_files;
 use crate::harness::process::{component, memory_bytes, write_file};
 use crate::harness::queries::filling;
 use crate::harness::random::Random;
@@ -103,7 +103,7 @@ pub fn delete_rows(system: &mut System) {
     // A node flushes its state as it stops.
     trial.restart(|_| ());
     let state = trial.system.cluster.data(trial.node).join("state");
-    let bytes = || files_with(&state, "sst").iter().flat_map(fs::metadata).map(|it| it.len()).sum::<u64>();
+    let bytes = || bytes_of_files(&state, "sst");
     let before = bytes();
 
     trial.call(&["table", "clear", "aged", "lots", "--yes"]);
