@@ -101,6 +101,11 @@ pub fn run_only_when_idle(process: u32) {
 /// Other systems have no such policy, so the process gets a high niceness.
 #[cfg(not(target_os = "linux"))]
 pub fn run_only_when_idle(process: u32) {
+    raise_niceness(process);
+}
+
+#[cfg(any(test, not(target_os = "linux")))]
+fn raise_niceness(process: u32) {
     if let Err(why) = setpriority_process(Pid::from_raw(process.cast_signed()), NICENESS) {
         tracing::debug!(%why, "cannot lower the priority of a process");
     }
@@ -165,6 +170,18 @@ mod tests {
             child.kill().and_then(|()| child.wait()).unwrap();
         }
         assert!(has_run && idle_time.unwrap() < enough, "{idle_time:?}");
+    }
+
+    #[test]
+    fn the_portable_fallback_raises_the_niceness_of_only_the_given_process() {
+        let own = getpriority_process(None).unwrap();
+        let mut child = std::process::Command::new("sleep").arg("600").spawn().unwrap();
+        raise_niceness(child.id());
+        let niceness = getpriority_process(Some(Pid::from_child(&child))).unwrap();
+        child.kill().and_then(|()| child.wait()).unwrap();
+        // Only a privileged user can lower a niceness that was higher before.
+        assert!((NICENESS..=own.max(NICENESS)).contains(&niceness), "{niceness}");
+        assert_eq!(getpriority_process(None).unwrap(), own);
     }
 
     #[test]

@@ -81,13 +81,20 @@ fn write_part(file: &File, part: &Range<u64>, flags: libc::c_uint) -> io::Result
 }
 
 #[cfg(not(target_os = "linux"))]
-fn start(_: &File, _: &Range<u64>) -> io::Result<()> {
-    Ok(())
-}
+use portable::{finish, start};
 
-#[cfg(not(target_os = "linux"))]
-fn finish(file: &File, _: &Range<u64>) -> io::Result<()> {
-    file.sync_data()
+/// Other systems cannot write a part of a file, so the whole file is synced.
+#[cfg(any(test, not(target_os = "linux")))]
+mod portable {
+    use super::{File, Range, io};
+
+    pub fn start(_: &File, _: &Range<u64>) -> io::Result<()> {
+        Ok(())
+    }
+
+    pub fn finish(file: &File, _: &Range<u64>) -> io::Result<()> {
+        file.sync_data()
+    }
 }
 
 #[cfg(test)]
@@ -118,5 +125,15 @@ mod tests {
         // This device has no parts. It is synced as a whole, which fails too.
         let device = File::open("/dev/null").unwrap();
         assert!(Writeback::default().due(PART_BYTES).unwrap().write(&device).is_err());
+    }
+
+    #[test]
+    fn the_portable_fallback_syncs_only_when_a_part_is_finished() {
+        let part = 0..PART_BYTES;
+        portable::finish(&tempfile::tempfile().unwrap(), &part).unwrap();
+        // This device refuses a sync.
+        let device = File::open("/dev/null").unwrap();
+        portable::start(&device, &part).unwrap();
+        assert!(portable::finish(&device, &part).is_err());
     }
 }
