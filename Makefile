@@ -33,14 +33,23 @@ WITH_TESTED := tests/harness/with-program $(TESTED)
 TESTS := $(filter-out etcd,$(patsubst tests/%.rs,%,$(subst /main.rs,.rs,$(wildcard tests/*.rs tests/*/main.rs))))
 NEW_SEED = $(shell shuf --input-range 1-999999 --head-count 1)
 
+# rustc is quicker with huge pages, which Linux may give only to allocators that ask for them. Statehouse's allocator
+# reads the same variable, so targets that run the program do not set it.
+ifneq ($(wildcard /sys/kernel/mm/transparent_hugepage),)
+build build-demo build-tests build-last-release lint doc: export MALLOC_CONF ?= thp:always,metadata_thp:always
+endif
+
 .PHONY: help
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-17s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: demo
-demo: prepare ## start three nodes, upload a typed machine, kill and restart the leader, compare the replicas
-	cargo build --locked
+demo: build-demo ## start three nodes, upload a typed machine, kill and restart the leader, compare the replicas
 	@tests/demo.sh "$$CARGO_TARGET_DIR/debug/statehouse"
+
+.PHONY: build-demo
+build-demo: prepare
+	cargo build --locked
 
 # The tests in node compare speeds, so they run alone. Those in cli, cluster and lockstep often wait for timeouts and
 # elections, so they run beside the others.
