@@ -183,8 +183,11 @@ impl ClusterVersion {
     /// From this one on, the host builds the indexes of a machine's next module before it runs.
     #[doc(hidden)]
     pub const INDEX_BUILDS: ClusterVersion = ClusterVersion(10);
+    /// From this one on, nodes check each other's copies before they give up their own.
+    #[doc(hidden)]
+    pub const CHECKED_COPIES: ClusterVersion = ClusterVersion(11);
     /// The newest one that this build supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::AGREED_TIME;
+    pub const NEWEST: ClusterVersion = ClusterVersion::CHECKED_COPIES;
 
     /// The version that another node reports as the newest that it supports. The first release reports none.
     pub fn reported(number: u64) -> ClusterVersion {

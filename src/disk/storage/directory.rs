@@ -37,10 +37,10 @@ use crate::id::{ClusterVersion, NodeId};
 /// 4: the same, in a cluster whose version was raised: its logs have entries that earlier releases would
 /// apply wrongly. A directory gets format 4 when its node learns of the version; until then, those releases
 /// open it. 5: likewise, from cluster version 7 on. 6: from version 8 on. 7: from version 9 on.
-/// 8: from version 10 on.
+/// 8: from version 10 on. 9: from version 11 on.
 const FORMAT: u32 = 3;
 /// The newest format that this version reads.
-const FORMAT_MAX: u32 = 8;
+const FORMAT_MAX: u32 = 9;
 /// The oldest format that this version reads. Opening such a directory raises it to [`FORMAT`].
 const FORMAT_MIN: u32 = 2;
 
@@ -141,7 +141,9 @@ impl FormatUpgrade {
     /// Writes the format of a raised `version` durably. Releases that support it still open the directory.
     #[doc(hidden)]
     pub fn write_for(&self, version: ClusterVersion) -> Result<(), DirectoryError> {
-        let format = if version >= ClusterVersion::AGREED_TIME {
+        let format = if version >= ClusterVersion::CHECKED_COPIES {
+            9
+        } else if version >= ClusterVersion::AGREED_TIME {
             8
         } else if version >= ClusterVersion::SECRET_SEEDS {
             7
@@ -694,6 +696,7 @@ mod tests {
             (ClusterVersion::BACKUPS, 4),
             (ClusterVersion::OWNERS, 5),
             (ClusterVersion::MESSAGES, 6),
+            (ClusterVersion::AGREED_TIME, 8),
             (ClusterVersion::NEWEST, FORMAT_MAX),
         ];
         for (version, format) in formats {
