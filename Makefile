@@ -5,6 +5,8 @@
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
 # Where rustup puts cargo, for shells that were opened before it was installed.
 export PATH := $(PATH):$(HOME)/.cargo/bin
+# Also for the projects that tests build outside of the checkout, where rust-toolchain.toml does not count.
+export RUSTUP_TOOLCHAIN := $(shell .ci/toolchain)
 # Go downloads no other toolchain. Recipes in which it downloads modules also source tests/guests/go-env.sh.
 export GOTOOLCHAIN := local
 TOOLS := $(HOME)/.cache/statehouse-tools
@@ -36,7 +38,7 @@ NEW_SEED = $(shell shuf --input-range 1-999999 --head-count 1)
 # rustc is quicker with huge pages, which Linux may give only to allocators that ask for them. Statehouse's allocator
 # reads the same variable, so targets that run the program do not set it.
 ifneq ($(wildcard /sys/kernel/mm/transparent_hugepage),)
-build build-demo build-tests build-last-release lint doc: export MALLOC_CONF ?= thp:always,metadata_thp:always
+build build-demo build-tests build-last-release lint-rust doc: export MALLOC_CONF ?= thp:always,metadata_thp:always
 endif
 
 .PHONY: help
@@ -51,20 +53,34 @@ demo: build-demo ## start three nodes, upload a typed machine, kill and restart 
 build-demo: prepare
 	cargo build --locked
 
+.PHONY: quick
+quick: lint-format test-tidy lint-shell test-components ## run the parts of lint and test that need no build of the program
+
+.PHONY: test
+test: test-tidy test-components test-host ## run the tests that need no other servers, clients or languages than Rust and C
+test-components test-host: export PROPTEST_RNG_SEED ?= 1
+
+.PHONY: test-tidy
+test-tidy: prepare
+	$(CARGO_TEST) --package tidy
+
+.PHONY: test-components
+test-components: prepare
+	tests/guests/install rust c
+	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" guests/build.sh --check
+	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" cargo test --locked --manifest-path guests/Cargo.toml \
+		--workspace --exclude componentize
+
 # The tests in node compare speeds, so they run alone. Those in cli, cluster and lockstep often wait for timeouts and
 # elections, so they run beside the others.
-.PHONY: test
-test: export PROPTEST_RNG_SEED ?= 1
-test: build-tests ## run the tests that need no other servers, clients or languages than Rust and C
+.PHONY: test-host
+test-host: build-tests
 	tests/guests/install rust c
 	$(CARGO_TEST) --test node
 	printf '%s\n' "--test cli -- --test-threads $${RUST_TEST_THREADS:-$$(($$(nproc) + 4))}" \
 		'--test cluster --test lockstep' \
-		'--workspace --lib --bins $(addprefix --test ,$(filter-out cli cluster lockstep node,$(TESTS)))' \
+		'--workspace --exclude tidy --lib --bins $(addprefix --test ,$(filter-out cli cluster lockstep node,$(TESTS)))' \
 		'--workspace --doc' | xargs -L 1 -P 3 $(CARGO_TEST)
-	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" cargo test --locked --manifest-path guests/Cargo.toml \
-		--workspace --exclude componentize
-	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" guests/build.sh --check
 
 .PHONY: build-tests
 build-tests: prepare
@@ -298,14 +314,24 @@ bench: prepare ## run the benchmarks (criterion's reports are in target/criterio
 	cargo bench --profile release --locked
 
 .PHONY: lint
-lint: ## check the formatting, clippy's lints, and the dependencies (licences, sources, duplicate crates)
+lint: lint-format lint-shell lint-rust ## check the formatting, the lints, and the dependencies (licences, sources, duplicates)
+
+.PHONY: lint-format
+lint-format:
 	@.ci/prepare lint
 	cargo fmt --check --all
+
+.PHONY: lint-shell
+lint-shell:
+	.ci/lint-shell
+
+.PHONY: lint-rust
+lint-rust:
+	@.ci/prepare lint
 	cargo clippy --locked --workspace --all-targets -- -D warnings
 	cargo clippy --locked --workspace --test etcd -- -D warnings
 	tests/released/check-client
 	$(TOOLS)/bin/cargo-deny --locked --workspace check --hide-inclusion-graph bans licenses sources
-	.ci/lint-shell
 
 .PHONY: check-libraries
 check-libraries: ## test the four libraries without a node, and lint all Python, JavaScript, Go and the guests' Rust
@@ -344,6 +370,15 @@ BINDINGS := $(GO_PATH) CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/bindings" \
 bindings: ## regenerate the C and Go bindings in guests/templates from wit/machine.wit
 	tests/guests/install go
 	$(BINDINGS)
+
+# The engine for JavaScript uses the bindings, and the program that writes the reference contains the components.
+.PHONY: generated
+generated: prepare bindings ## renew the bindings, the committed components and engine, and docs/reference.md
+	tests/guests/install rust c
+	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" guests/build.sh
+	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" guests/build.sh sqlite
+	guests/quickjs/build
+	UPDATE=1 $(CARGO_TEST) --test cli reference::
 
 .PHONY: clean
 clean: ## remove the build directory

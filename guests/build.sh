@@ -19,6 +19,8 @@ set -eu
 here=$(CDPATH='' cd -- "$(dirname -- "$0")" && pwd)
 called_in=$(pwd)
 cd "$here"
+RUSTUP_TOOLCHAIN=$(../.ci/toolchain)
+export RUSTUP_TOOLCHAIN
 target=wasm32-unknown-unknown
 wasi=wasm32-wasip2
 reference=$(cat reference-toolchain.txt)

@@ -13,7 +13,12 @@ use std::path::Path;
 /// Checks that each item that a release lists in `file` is still among `present`.
 #[track_caller]
 pub fn compare(file: &str, present: &[String]) {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
+    // The root package and `tests/tidy` both include this file.
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .ancestors()
+        .map(|folder| folder.join("tests/released"))
+        .find(|folder| folder.is_dir())
+        .expect("the package is in the repository");
     if let Some(release) = std::env::var_os("NEW_RELEASE") {
         let directory = directory.join(release);
         fs::create_dir_all(&directory).expect("the directory can be created");

@@ -1,7 +1,8 @@
 //! Checks that the files and functions exist that the guides for contributors name.
 
 use std::fs;
-use std::path::Path;
+
+use super::project;
 
 const GUIDES: [&str; 3] = ["CONTRIBUTING.md", "docs/architecture.md", "docs/decisions.md"];
 /// A name that begins with one of these is a path in the repository.
@@ -16,7 +17,7 @@ fn names(text: &str) -> impl Iterator<Item = &str> {
 
 /// The paths in a page that do not exist, and the functions in its walks that their files lack.
 fn missing(page: &str) -> Vec<String> {
-    let project = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let project = project();
     let is_path = |name: &&str| FOLDERS.iter().any(|folder| name.starts_with(folder));
     let paths = page.lines().flat_map(names).filter(is_path);
     let mut missing: Vec<String> =
@@ -39,7 +40,7 @@ fn missing(page: &str) -> Vec<String> {
 #[test]
 fn the_guides_name_only_files_and_functions_that_exist() {
     for guide in GUIDES {
-        let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(guide)).unwrap();
+        let page = fs::read_to_string(project().join(guide)).unwrap();
         assert_eq!(missing(&page), [""; 0], "{guide} names these, which do not exist");
     }
 }

@@ -19,10 +19,10 @@ const OF_THE_SERVER: [&str; 9] = [
 /// The packages that a build compiles with these options, one on each line with its features.
 fn tree(options: &[&str]) -> String {
     let output = Command::new(option_env!("CARGO").unwrap_or("cargo"))
-        .args(["tree", "--locked", "--offline", "--edges", "normal,build", "--prefix", "none"])
+        .args(["tree", "--locked", "--edges", "normal,build", "--prefix", "none"])
         .args(["--format", "{p} [{f}]"])
         .args(options)
-        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .current_dir(super::project())
         .output()
         .expect("cargo runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

@@ -4,7 +4,7 @@
 mod compare;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use compare::{compare, missing};
 
@@ -63,7 +63,7 @@ fn files_below(path: PathBuf) -> Vec<PathBuf> {
 
 #[test]
 fn the_protocol_has_everything_of_former_releases() {
-    let project = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let project = super::project();
     let mut present = Vec::new();
     for directory in ["proto/statehouse", "wit"] {
         for file in files_below(project.join(directory)) {

@@ -6,6 +6,8 @@
 //! why in a comment that starts with `tidy: long function:` or `tidy: long file:`, right above the function
 //! or among the file's first lines.
 
+#![cfg(test)]
+
 mod ci;
 mod docs;
 mod features;
@@ -22,6 +24,11 @@ use source::Source;
 
 /// The directories with the project's own Rust code.
 const ROOTS: [&str; 6] = ["src", "sdk/rust", "tests", "benches", "examples", "guests"];
+
+/// The root of the repository.
+fn project() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this package is in tests/tidy")
+}
 
 /// Reads all Rust files under `directory`, except for links and cargo's output.
 fn read_all(project: &Path, directory: &Path, sources: &mut Vec<Source>) {
@@ -57,7 +64,7 @@ fn mark_test_modules(sources: &mut [Source]) {
 }
 
 fn project_sources() -> Vec<Source> {
-    let project = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let project = project();
     let mut sources = Vec::new();
     for root in ROOTS {
         read_all(project, &project.join(root), &mut sources);
