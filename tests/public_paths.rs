@@ -25,3 +25,9 @@ mod release_0_4_0 {
 
     include!("released/f40e177/library.txt");
 }
+
+mod release_0_5_0 {
+    use super::*;
+
+    include!("released/de3eb26/library.txt");
+}

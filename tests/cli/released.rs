@@ -1,6 +1,7 @@
 //! Data that earlier releases stored: the present program answers from it what they did. The data and the
 //! answers are in `tests/released`, written by `tests/released/make`.
 
+mod deployed;
 mod tables;
 
 use std::fs::File;

@@ -75,6 +75,17 @@ impl Receiver {
     }
 }
 
+/// Waits for one request, and responds to it. Unlike a [`Receiver`], it leaves no thread that holds the port.
+pub fn respond_once(listener: &TcpListener, respond: Respond) -> Request {
+    listener.set_nonblocking(true).unwrap();
+    let (stream, _) = super::WAIT.until_some("a request arrives", || listener.accept().ok());
+    stream.set_nonblocking(false).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(300))).unwrap();
+    let requests = Mutex::default();
+    serve(stream, respond, &requests).unwrap();
+    requests.into_inner().unwrap().remove(0)
+}
+
 /// A response that closes its connection.
 pub fn response(status: u16, headers: &str, body: &str) -> String {
     format!(

@@ -20,7 +20,7 @@ pub(in crate::node) const KV_LABEL: &str = "builtin:kv";
 /// Begins the labels that are reserved for built-in modules.
 const RESERVED: &str = "builtin:";
 
-/// The digests of `builtin:kv` in the release 0.1, and from 0.2.0 to 0.4.0. Add that of each release: backups
+/// The digests of `builtin:kv` in the release 0.1, and from 0.2.0 to 0.5.0. Add that of each release: backups
 /// and older catalogs do not record the kind of a module.
 const RELEASED_KV: [&str; 2] = [
     "acabcaad58e904c5110e80597b291a5ec7e0990dceebd3f04a0648202d66ac0d",

@@ -1,6 +1,6 @@
-import { command, query, t, table } from "./statehouse/guest.js";
+import { accessCheck, command, type QueryContext, query, t, table, task } from "./statehouse/guest.js";
 
-const Failure = t.variant("failure", { unverified: t.string });
+const Failure = t.variant("failure", { unverified: t.string, foreign: t.string });
 const Lot = t.record("lot", { code: t.string, seller: t.string, price: t.u32 });
 
 export const lots = table("lots", t.u32, Lot).index("seller", "price").unique("code").counted();
@@ -18,3 +18,33 @@ export const myLots = query({ returns: t.list(t.string) }, (_, context) =>
 );
 
 export const count = query({ returns: t.u32 }, () => Number(lots.count()));
+
+// The latest call of the hook, of the schedule and of the request's reply.
+export const notes = table("notes", t.string, t.string);
+
+export const note = query({ args: { name: t.string }, returns: t.string }, ({ name }) => notes.get(name) ?? "");
+
+export const receive = command({ args: { body: t.string } }, ({ body }, { user }) => {
+  notes.set("hook", `${user} ${body}`);
+});
+
+export const tick = command({}, (_, { user }) => {
+  notes.set("schedule", `${user} with ${lots.count()} lots`);
+});
+
+export const charged = task({ args: { code: t.string } }, ({ code }, { outcome }) => {
+  notes.set("request", `${code} ${outcome?.status} ${outcome?.text}`);
+});
+
+export const charge = command({ args: { code: t.string } }, ({ code }, context) => {
+  context.request("billing", { method: "GET", path: ["charges", code], deadlineMs: 3_600_000 }, charged.with({ code }));
+});
+
+const isSeller = accessCheck((code: string, { user }: QueryContext) =>
+  [...lots.values()].some((lot) => lot.code === code && lot.seller === user),
+);
+
+export const price = query({ args: { code: t.string }, returns: t.u32, throws: Failure }, ({ code }, context) => {
+  if (!isSeller(code, context)) throw Failure.refusal("foreign", code);
+  return [...lots.values()].find((lot) => lot.code === code)?.price ?? 0;
+});
