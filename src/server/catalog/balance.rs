@@ -201,9 +201,14 @@ impl BalanceChange {
         BalanceCommand { change: Some(self) }.encode_to_vec().into()
     }
 
-    /// Decodes the command. `None` if the bytes are another command, or the cluster's version is too low.
+    /// Decodes a command. `None` if the bytes are something else.
+    pub(super) fn of_command(bytes: &[u8]) -> Option<BalanceChange> {
+        BalanceCommand::decode(bytes).ok()?.change
+    }
+
+    /// Decodes a command, unless the cluster's version is too low.
     pub(super) fn read(store: &Store, bytes: &[u8]) -> Result<Option<BalanceChange>, ChangeError> {
-        let change = BalanceCommand::decode(bytes).ok().and_then(|command| command.change);
+        let change = BalanceChange::of_command(bytes);
         let needed = match change {
             Some(BalanceChange::Departed(_)) => ClusterVersion::SAFE_MOVES,
             _ => ClusterVersion::BALANCING,

@@ -121,9 +121,14 @@ impl DestinationChange {
         DestinationCommand { change: Some(self) }.encode_to_vec().into()
     }
 
-    /// Decodes the command. `None` if the bytes are another command, or the cluster's version is too low.
+    /// Decodes a command. `None` if the bytes are something else.
+    pub(super) fn of_command(bytes: &[u8]) -> Option<DestinationChange> {
+        DestinationCommand::decode(bytes).ok()?.change
+    }
+
+    /// Decodes a command, unless the cluster's version is too low.
     pub(super) fn read(store: &Store, bytes: &[u8]) -> Result<Option<DestinationChange>, ChangeError> {
-        let change = DestinationCommand::decode(bytes).ok().and_then(|command| command.change);
+        let change = DestinationChange::of_command(bytes);
         Ok(if store.version()? >= ClusterVersion::MESSAGES { change } else { None })
     }
 

@@ -6,6 +6,7 @@ use prost::Message;
 use super::bans::BanChange;
 use super::record::{Change, Command, ModuleRecord, RefusalCode};
 use super::store::{ChangeError, Store, refuse};
+use super::tags::{self, CommandKind};
 use super::{
     BalanceChange, DestinationChange, IssuerChange, RemoveModule, access, applications, bindings, keys,
     machines, modules, nodes,
@@ -36,7 +37,7 @@ struct CatalogInstance;
 impl Instance for CatalogInstance {
     fn apply(&mut self, mut call_state: CallState, context: Context, input: &Input) -> (CallState, Ending) {
         let result = match input {
-            Input::Command(bytes) => change(&mut call_state, context, bytes),
+            Input::Command(bytes) => execute(&mut call_state, context, bytes),
             Input::Created(_) | Input::LeaseEnded { .. } | Input::Upgraded { .. } => Ok(Bytes::new()),
         };
         let ending = match result {
@@ -67,51 +68,57 @@ impl Instance for CatalogInstance {
     }
 }
 
-fn change(call_state: &mut CallState, context: Context, bytes: &Bytes) -> Result<Bytes, ChangeError> {
-    let command = Command::decode(bytes.clone()).ok().and_then(|command| command.change);
+fn execute(call_state: &mut CallState, context: Context, bytes: &Bytes) -> Result<Bytes, ChangeError> {
     let store = &mut Store { call_state };
     store.migrate_index()?;
-    match command {
-        Some(Change::RegisterModule(record)) => register_module(store, context, record)?,
-        Some(Change::CreateMachine(record)) => return machines::create(store, context, record),
-        Some(Change::MachineReady(group)) => machines::ready(store, group)?,
-        Some(Change::MachineUpgraded(upgraded)) => machines::upgraded(store, &upgraded)?,
-        Some(Change::RemoveMachine(group)) => machines::remove(store, group)?,
-        Some(Change::AddNode(record)) => return nodes::add(store, context, record),
-        Some(Change::MoveNode(moved)) => nodes::set_address(store, moved)?,
-        Some(Change::Recover(survivor)) => nodes::recover(store, &survivor)?,
-        Some(Change::RemoveNode(node)) => nodes::remove(store, node)?,
-        Some(Change::PromoteNode(node)) => nodes::promote(store, node)?,
-        Some(Change::ReplicaGone(gone)) if gone.group == GroupId::CATALOG.0 => {
-            nodes::replica_gone(store, gone.replica)?
+    for kind in tags::kinds_of(bytes) {
+        // `None` if the fields are malformed, or the cluster's version is too low for them.
+        let result = match kind {
+            CommandKind::Change => {
+                let command = Command::decode(bytes.clone()).ok().and_then(|command| command.change);
+                command.map(|it| change(store, context, it))
+            }
+            CommandKind::RemoveModule => {
+                RemoveModule::read(store, bytes)?.map(|it| it.apply(store, context.index))
+            }
+            CommandKind::Destination => DestinationChange::read(store, bytes)?.map(|it| it.apply(store)),
+            CommandKind::Ban => BanChange::read(store, bytes)?.map(|it| it.apply(store)),
+            CommandKind::Balance => BalanceChange::read(store, bytes)?.map(|it| it.apply(store)),
+            CommandKind::Binding => {
+                bindings::read(store, bytes)?.map(|it| bindings::change(store, context, it))
+            }
+            CommandKind::Issuer => IssuerChange::read(store, bytes)?.map(|it| it.apply(store)),
+            CommandKind::Application => {
+                applications::read(store, bytes)?.map(|it| applications::change(store, it))
+            }
+        };
+        if let Some(result) = result {
+            return result;
         }
-        Some(Change::ReplicaGone(gone)) => machines::replica_gone(store, gone.group, gone.replica)?,
-        Some(Change::RaiseVersion(version)) => store.raise_version(ClusterVersion(version))?,
-        Some(Change::Access(change)) => access::change(store, context, change)?,
-        None => return later_change(store, context, bytes),
     }
-    Ok(Bytes::new())
+    refuse(RefusalCode::Malformed, "not a command of the catalog")
 }
 
-/// Executes a command that is no [`Change`].
-fn later_change(store: &mut Store, context: Context, bytes: &[u8]) -> Result<Bytes, ChangeError> {
-    if let Some(removal) = RemoveModule::read(store, bytes)? {
-        removal.apply(store, context.index)
-    } else if let Some(change) = DestinationChange::read(store, bytes)? {
-        change.apply(store)
-    } else if let Some(change) = BanChange::read(store, bytes)? {
-        change.apply(store)
-    } else if let Some(change) = BalanceChange::read(store, bytes)? {
-        change.apply(store)
-    } else if let Some(action) = bindings::read(store, bytes)? {
-        bindings::change(store, context, action)
-    } else if let Some(change) = IssuerChange::read(store, bytes)? {
-        change.apply(store)
-    } else if let Some(change) = applications::read(store, bytes)? {
-        applications::change(store, change)
-    } else {
-        refuse(RefusalCode::Malformed, "not a command of the catalog")
+fn change(store: &mut Store, context: Context, change: Change) -> Result<Bytes, ChangeError> {
+    match change {
+        Change::RegisterModule(record) => register_module(store, context, record)?,
+        Change::CreateMachine(record) => return machines::create(store, context, record),
+        Change::MachineReady(group) => machines::ready(store, group)?,
+        Change::MachineUpgraded(upgraded) => machines::upgraded(store, &upgraded)?,
+        Change::RemoveMachine(group) => machines::remove(store, group)?,
+        Change::AddNode(record) => return nodes::add(store, context, record),
+        Change::MoveNode(moved) => nodes::set_address(store, moved)?,
+        Change::Recover(survivor) => nodes::recover(store, &survivor)?,
+        Change::RemoveNode(node) => nodes::remove(store, node)?,
+        Change::PromoteNode(node) => nodes::promote(store, node)?,
+        Change::ReplicaGone(gone) if gone.group == GroupId::CATALOG.0 => {
+            nodes::replica_gone(store, gone.replica)?
+        }
+        Change::ReplicaGone(gone) => machines::replica_gone(store, gone.group, gone.replica)?,
+        Change::RaiseVersion(version) => store.raise_version(ClusterVersion(version))?,
+        Change::Access(change) => access::change(store, context, change)?,
     }
+    Ok(Bytes::new())
 }
 
 fn register_module(store: &mut Store, context: Context, mut record: ModuleRecord) -> Result<(), ChangeError> {

@@ -7,6 +7,7 @@
 //!
 //! # Layout
 //! - [`record`](self): the records, and the commands that change them; `keys`: the keys of the records
+//! - `tags`: the protobuf tags of all commands
 //! - `guest`: executes the commands; `nodes`, `machines`, `modules`, `access`, `issuers`, `destinations`,
 //!   `applications`, `bindings`, `balance`, `bans`: the changes to each
 //! - `placement`: chooses nodes for replicas
@@ -30,6 +31,7 @@ mod nodes;
 mod placement;
 mod record;
 mod store;
+mod tags;
 #[cfg(test)]
 mod tests;
 mod wanted;
