@@ -19,10 +19,18 @@ export const myLots = query({ returns: t.list(t.string) }, (_, context) =>
 
 export const count = query({ returns: t.u32 }, () => Number(lots.count()));
 
+// The invariant that the template's statehouse.toml names.
+export const audit = query({ returns: t.list(t.string) }, () =>
+  [...lots.values()].filter((lot) => lot.seller === "").map((lot) => lot.code),
+);
+
 // The latest call of the hook, of the schedule and of the request's reply.
 export const notes = table("notes", t.string, t.string);
 
-export const note = query({ args: { name: t.string }, returns: t.string }, ({ name }) => notes.get(name) ?? "");
+export const note = query(
+  { args: { name: t.string }, returns: t.string },
+  ({ name }) => notes.get(name) ?? "",
+);
 
 export const receive = command({ args: { body: t.string } }, ({ body }, { user }) => {
   notes.set("hook", `${user} ${body}`);
@@ -37,14 +45,21 @@ export const charged = task({ args: { code: t.string } }, ({ code }, { outcome }
 });
 
 export const charge = command({ args: { code: t.string } }, ({ code }, context) => {
-  context.request("billing", { method: "GET", path: ["charges", code], deadlineMs: 3_600_000 }, charged.with({ code }));
+  context.request(
+    "billing",
+    { method: "GET", path: ["charges", code], deadlineMs: 3_600_000 },
+    charged.with({ code }),
+  );
 });
 
 const isSeller = accessCheck((code: string, { user }: QueryContext) =>
   [...lots.values()].some((lot) => lot.code === code && lot.seller === user),
 );
 
-export const price = query({ args: { code: t.string }, returns: t.u32, throws: Failure }, ({ code }, context) => {
-  if (!isSeller(code, context)) throw Failure.refusal("foreign", code);
-  return [...lots.values()].find((lot) => lot.code === code)?.price ?? 0;
-});
+export const price = query(
+  { args: { code: t.string }, returns: t.u32, throws: Failure },
+  ({ code }, context) => {
+    if (!isSeller(code, context)) throw Failure.refusal("foreign", code);
+    return [...lots.values()].find((lot) => lot.code === code)?.price ?? 0;
+  },
+);
