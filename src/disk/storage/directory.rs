@@ -673,9 +673,14 @@ mod tests {
 
     #[test]
     fn a_newer_format_is_refused_with_both_numbers() {
-        let error = refusal_of_format(9);
-        assert!(matches!(error, DirectoryError::NewerFormat { found: 9, .. }), "{error}");
-        assert!(error.to_string().contains("format 9") && error.to_string().contains("up to 8"), "{error}");
+        let error = refusal_of_format(99);
+        assert!(matches!(error, DirectoryError::NewerFormat { found: 99, .. }), "{error}");
+        assert!(
+            error
+                .to_string()
+                .contains(&format!("format 99, and this version knows formats up to {FORMAT_MAX}")),
+            "{error}"
+        );
     }
 
     #[test]
