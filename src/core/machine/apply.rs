@@ -19,6 +19,7 @@ use bytes::Bytes;
 use super::batch::{Act, AppliedState, Batch, Create, Operation, SequenceInfo, Upgrade};
 use super::chain;
 use super::guest::{Ending, Guest, Input, Instance};
+use super::idempotency::field::KeyField;
 use super::idempotency::rows::OpenEntry;
 use super::input_records::{self, Cost, InputRun};
 use super::leak_check::LeakCheck;
@@ -33,7 +34,6 @@ use super::settings::Settings;
 use super::state_size::{self, StateSize};
 use super::table_editor;
 use super::table_edits;
-use super::triggers::Trigger;
 use super::versions::{Safeguards, StoreWrite, Tally, VersionAct, VersionStep};
 use super::view::{Table, View};
 use crate::error::Fault;
@@ -351,10 +351,10 @@ impl<'a> BatchRun<'a> {
         if let (None, Some(Act::Command(command))) = (&operation.numbered, &operation.act)
             && !operation.idempotency_key.is_empty()
         {
-            if let Some(trigger) = Trigger::of(operation) {
-                return self.triggered(operation, trigger);
-            }
-            return self.idempotent(operation, command);
+            return match KeyField::of(operation) {
+                KeyField::Trigger(_, trigger) => self.triggered(operation, trigger),
+                field => self.idempotent(operation, field, command),
+            };
         }
         self.close_key_entry();
         match &operation.numbered {

@@ -4,14 +4,14 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::idempotency::key::IdempotencyKey;
+use super::idempotency::field::KeyField;
 use super::lease::LeaseCounts;
 use super::outbox::{Delivery, OutboxStep};
 use super::outcome::HostCode;
+use super::prefixes;
 use super::principal::{self, Principal};
 use super::quota::Quota;
 use super::settings::Settings;
-use super::triggers::Trigger;
 use super::versions::{Rollback, VersionAct, VersionStep};
 use super::{table_editor, table_edits};
 use crate::error::{Fault, REPAIR};
@@ -499,14 +499,15 @@ impl Operation {
     /// The first cluster version whose replicas all understand it. An earlier replica would diverge.
     #[doc(hidden)]
     pub fn needed_version(&self) -> ClusterVersion {
+        let field = KeyField::of(self);
         let additions = [
             (self.quota.is_some(), ClusterVersion::BACKUPS),
             (!self.idempotency_key.is_empty(), ClusterVersion::IDEMPOTENCY_KEYS),
-            (IdempotencyKey::of(self).fingerprint.is_some(), ClusterVersion::STABLE_KEYS),
+            (!matches!(field, KeyField::Plain(_)), ClusterVersion::STABLE_KEYS),
             (self.user.starts_with(principal::MARK), ClusterVersion::END_USERS),
             (table_editor::editor_of(&self.user).is_some(), ClusterVersion::TABLES),
             (table_edits::split(self).is_some(), ClusterVersion::EDIT_TERMS),
-            (Trigger::of(self).is_some(), ClusterVersion::BINDINGS),
+            (matches!(field, KeyField::Trigger(..)), ClusterVersion::BINDINGS),
         ];
         let used = additions.into_iter().filter_map(|(is_used, version)| is_used.then_some(version));
         used.fold(Handling::of(self).version, Ord::max)
@@ -640,7 +641,7 @@ struct HeadRow {
 
 impl AppliedState {
     /// The key of this row in `Table::Head`.
-    pub const KEY: &'static [u8] = b"head";
+    pub const KEY: &'static [u8] = prefixes::APPLIED_STATE;
 
     /// Encodes the row.
     pub fn encode(&self) -> Vec<u8> {
@@ -708,6 +709,7 @@ mod tests {
     use prost::encoding::{WireType, encode_key};
 
     use super::*;
+    use crate::machine::idempotency::key::IdempotencyKey;
 
     #[test]
     fn a_batch_is_read_into_a_list_of_its_exact_size() {

@@ -8,6 +8,7 @@ use prost::{Enumeration, Message};
 use super::apply::{Abort, BatchRun};
 use super::guest::Input;
 use super::outcome::{HostCode, Outcome};
+use super::prefixes;
 use super::view::{Table, View};
 use crate::error::{Fault, REPAIR};
 use crate::id::ClusterVersion;
@@ -53,7 +54,7 @@ pub struct Crashes {
 
 impl Crashes {
     /// The key of its row.
-    pub const KEY: &[u8] = b"Oc";
+    pub const KEY: &[u8] = prefixes::CRASHES;
 
     /// The record of a machine; `None` if no such input has crashed.
     pub fn read(view: &dyn View) -> Result<Option<Crashes>, Fault> {

@@ -13,13 +13,14 @@ use bytes::Bytes;
 use crate::error::{Fault, REPAIR};
 use crate::id::Index;
 use crate::machine::outcome::HostCode;
+use crate::machine::prefixes;
 use crate::machine::view::{Direction, Span, Table, View};
 
 /// The failed inputs of one batch: offsets with their outcomes.
 pub type FailedInputs = BTreeMap<u32, HostCode>;
 
 /// The key prefix of the rows. The batch's index and the input's offset follow, both big-endian.
-const PREFIX: &[u8] = b"settled/";
+const PREFIX: &[u8] = prefixes::FAILED_INPUT;
 
 /// The row of one failed input: key and value.
 pub fn row(index: Index, offset: u32, code: HostCode) -> (Vec<u8>, Bytes) {
@@ -32,7 +33,7 @@ pub fn read(view: &dyn View, after: Index) -> Result<BTreeMap<Index, FailedInput
     let mut settled: BTreeMap<Index, FailedInputs> = BTreeMap::new();
     let damaged = || Fault::new(format!("a row of failed inputs is damaged. {REPAIR}"));
     let start = [PREFIX, &after.0.saturating_add(1).to_be_bytes()].concat();
-    let span = Span { start: &start, end: Some(b"settled0") };
+    let span = Span { start: &start, end: prefixes::FAILED_INPUT_ROWS.end };
     view.try_scan(Table::Head, span, |key, value| {
         let (index, offset, code) = parse(key, value).ok_or_else(damaged)?;
         settled.entry(index).or_default().insert(offset, code);

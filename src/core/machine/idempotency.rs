@@ -11,14 +11,16 @@
 //!
 //! # Layout
 //! - `key`: the spellings of a key; `rows`: its stored form; `answers`: drops the old answers of strangers
+//! - `field`: the forms in which an operation carries a key
 //! - `claims`: tells the uses of a key in two organizations apart
 
 mod answers;
 pub mod claims;
+pub mod field;
 pub mod key;
 pub mod rows;
 
-use self::claims::ClaimsMark;
+use self::field::KeyField;
 use self::key::IdempotencyKey;
 use self::rows::{KeyRecord, KeyRows, OpenEntry};
 use super::apply::{Abort, BatchRun, done};
@@ -89,7 +91,12 @@ pub fn outcome_in(view: &dyn View, operation: &Operation) -> Result<Option<Outco
 
 impl BatchRun<'_> {
     /// Applies a command with an idempotency key once, however often it is sent.
-    pub(super) fn idempotent(&mut self, operation: &Operation, command: &[u8]) -> Result<OutcomeAt, Abort> {
+    pub(super) fn idempotent(
+        &mut self,
+        operation: &Operation,
+        field: KeyField,
+        command: &[u8],
+    ) -> Result<OutcomeAt, Abort> {
         let user = operation.account();
         let mut entry = match self.key_entry.take_if(|entry| entry.accepts(user)) {
             Some(entry) => entry,
@@ -99,7 +106,7 @@ impl BatchRun<'_> {
                 self.keys().open(user, is_compact)?
             }
         };
-        let outcome = self.apply_once(&mut entry, operation, command);
+        let outcome = self.apply_once(&mut entry, operation, field, command);
         self.key_entry = Some(entry);
         outcome
     }
@@ -108,12 +115,13 @@ impl BatchRun<'_> {
         &mut self,
         entry: &mut OpenEntry,
         operation: &Operation,
+        field: KeyField,
         command: &[u8],
     ) -> Result<OutcomeAt, Abort> {
-        let claims = ClaimsMark::of(operation).filter(|_| self.version >= ClusterVersion::TOKEN_RULES);
+        let claims = field.claims().filter(|_| self.version >= ClusterVersion::TOKEN_RULES);
         // A leader may learn of the cluster's version after the node that added a fingerprint, so the key is
         // read in the same way in batches of all versions.
-        let call = entry.call(IdempotencyKey::of(operation), command, claims);
+        let call = entry.call(field.key(), command, claims);
         if let Some(record) = self.keys().find(entry, &call)? {
             if !record.is_of(&call) {
                 return Ok(self.here(Outcome::Host(HostCode::KeyReused)));

@@ -7,11 +7,12 @@ use bytes::Bytes;
 
 use super::apply::{BatchRun, done};
 use super::outcome::{HostCode, Outcome};
+use super::prefixes;
 use super::view::{Table, View};
 use crate::error::Fault;
 
 /// The key of the row.
-pub const ISOLATION_ROW: &[u8] = b"Vi";
+pub const ISOLATION_ROW: &[u8] = prefixes::ISOLATION;
 
 pub fn is_isolated(view: &dyn View) -> Result<bool, Fault> {
     Ok(view.get(Table::Leases, ISOLATION_ROW)?.is_some())

@@ -16,12 +16,13 @@ use super::call::CallState;
 use super::guest::{Ending, Input};
 use super::outcome::{Context, Refusal};
 use super::overlay::Write;
+use super::prefixes;
 use super::view::Table;
 use crate::error::Fault;
 use crate::id::ClusterVersion;
 
 /// The key of the row.
-pub const LEAK_ROW: &[u8] = b"Vg";
+pub const LEAK_ROW: &[u8] = prefixes::LEAK;
 /// The name of a typed call's function ends within this many bytes.
 const NAME_BYTES_MAX: usize = 256;
 /// Patterns do not tell higher counts apart, because a loop may ask for the caller once for each row.

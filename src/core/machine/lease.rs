@@ -30,6 +30,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::overlay::Overlay;
+use super::prefixes::{self, rows_of};
 use super::session;
 use super::view::{Direction, Span, Table, View};
 use crate::error::{Fault, REPAIR};
@@ -248,7 +249,7 @@ pub fn due_since(view: &dyn View, from_ms: u64, time_ms: u64, limit: usize) -> R
 /// The ids of the leases after `after`, in ascending order, at most `limit`.
 pub fn ids_after(view: &dyn View, after: u64, limit: usize) -> Result<Vec<u64>, Fault> {
     let Some(start) = after.checked_add(1) else { return Ok(Vec::new()) };
-    ids_at(view, Span { start: &lease_key(start), end: Some(b"m") }, 1, limit)
+    ids_at(view, Span { start: &lease_key(start), end: rows_of!(prefixes::LEASE).end }, 1, limit)
 }
 
 /// The ids at the offset `at` of the keys in a span.
@@ -282,7 +283,9 @@ pub fn attached_in(
 
 /// The span of a lease's attachments.
 fn attachments(id: u64) -> (Vec<u8>, Vec<u8>) {
-    let end = id.checked_add(1).map_or(b"b".to_vec(), |next| attachment_key(next, b""));
+    let end = id
+        .checked_add(1)
+        .map_or(prefixes::after::<1>(prefixes::ATTACHMENT).to_vec(), |next| attachment_key(next, b""));
     (attachment_key(id, b""), end)
 }
 
@@ -299,19 +302,19 @@ fn damaged() -> Fault {
 }
 
 fn lease_key(id: u64) -> Vec<u8> {
-    [b"l".as_slice(), &id.to_be_bytes()].concat()
+    [prefixes::LEASE, &id.to_be_bytes()].concat()
 }
 
 fn due_key(time_ms: u64, id: u64) -> Vec<u8> {
-    [b"d".as_slice(), &time_ms.to_be_bytes(), &id.to_be_bytes()].concat()
+    [prefixes::LEASE_DUE, &time_ms.to_be_bytes(), &id.to_be_bytes()].concat()
 }
 
 fn attachment_key(id: u64, key: &[u8]) -> Vec<u8> {
-    [b"a".as_slice(), &id.to_be_bytes(), key].concat()
+    [prefixes::ATTACHMENT, &id.to_be_bytes(), key].concat()
 }
 
 fn holder_key(key: &[u8]) -> Vec<u8> {
-    [b"k".as_slice(), key].concat()
+    [prefixes::ATTACHMENT_HOLDER, key].concat()
 }
 
 #[doc(hidden)]

@@ -29,6 +29,7 @@
 //! - `principal`: the kind, name, roles and claims of a caller; `environment`: names such as `shop@staging`
 //! - [`guest`]: the interface to a running component; `wasm` implements it, tests have their own
 //! - [`view`]: the state that a batch starts from; `storage` implements it; `sort_key`: compares its keys
+//! - `prefixes`: the prefixes of all rows of the host
 //! - [`call`]: everything that one call into a guest may do to the state, with its limits
 //! - [`outcome`]: the results that clients receive; `input_records`: each input with its cost, for operators
 
@@ -56,6 +57,7 @@ pub mod outbox;
 pub mod outcome;
 pub mod overlay;
 pub mod plan;
+pub mod prefixes;
 pub mod principal;
 pub mod quota;
 pub mod random;

@@ -33,15 +33,16 @@ use prost::Message;
 use self::shares::Shares;
 use super::batch::Operation;
 use super::overlay::{Overlay, RowChange};
+use super::prefixes::{self, rows_of};
 use super::principal::Principal;
 use super::view::{Span, Table};
 use crate::error::{Fault, REPAIR};
 use crate::id::ClusterVersion;
 
-const TOTAL_KEY: &[u8] = b"t";
+const TOTAL_KEY: &[u8] = prefixes::QUOTA_TOTAL;
 /// The owners of all leases, and of all rows.
-pub(super) const LEASE_OWNER_ROWS: Span = Span { start: b"g", end: Some(b"h") };
-pub(super) const ROW_OWNER_ROWS: Span = Span { start: b"r", end: Some(b"s") };
+pub(super) const LEASE_OWNER_ROWS: Span = rows_of!(prefixes::LEASE_OWNER);
+pub(super) const ROW_OWNER_ROWS: Span = rows_of!(prefixes::ROW_OWNER);
 
 /// The limits of a user in each machine.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -398,13 +399,13 @@ pub(super) fn damaged() -> Fault {
 }
 
 fn lease_key(id: u64) -> Vec<u8> {
-    [b"g".as_slice(), &id.to_be_bytes()].concat()
+    [prefixes::LEASE_OWNER, &id.to_be_bytes()].concat()
 }
 
 fn row_key(key: &[u8]) -> Vec<u8> {
-    [b"r".as_slice(), key].concat()
+    [prefixes::ROW_OWNER, key].concat()
 }
 
 fn user_key(user: &[u8]) -> Vec<u8> {
-    [b"u".as_slice(), user].concat()
+    [prefixes::QUOTA_USER, user].concat()
 }

@@ -13,12 +13,13 @@ use super::apply::{Abort, BatchRun, done};
 use super::batch::{Act, Create, Operation};
 use super::outcome::{HostCode, Outcome};
 use super::overlay::Overlay;
+use super::prefixes;
 use super::versions::{VersionAct, VersionStep};
 use super::view::{Table, View};
 use crate::error::{Fault, REPAIR};
 
 /// The key of the seed's row.
-pub const SEED_ROW: &[u8] = b"Vr";
+pub const SEED_ROW: &[u8] = prefixes::SEED;
 
 /// The key from which the random bytes of one batch or query are derived.
 pub type RandomKey = [u8; 32];

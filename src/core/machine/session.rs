@@ -26,6 +26,7 @@ use prost::Message;
 use super::batch::SequenceInfo;
 use super::outcome::{HostCode, OutcomeAt, OutcomeRow};
 use super::overlay::Overlay;
+use super::prefixes::{self, rows_of};
 use super::quota::Quota;
 use super::settings::{SESSION_WINDOW_MAX, Settings};
 use super::view::{Span, Table, View};
@@ -193,7 +194,7 @@ fn read(overlay: &Overlay, id: u64) -> Result<SessionState, Fault> {
 /// The ids of all sessions, in ascending order.
 pub fn ids(overlay: &Overlay) -> Result<Vec<u64>, Fault> {
     let id_of = |key: &[u8]| key[1..].try_into().map(u64::from_be_bytes).map_err(|_| damaged());
-    overlay.map_keys(Table::Leases, Span { start: b"s", end: Some(b"t") }, id_of)?.into_iter().collect()
+    overlay.map_keys(Table::Leases, rows_of!(prefixes::SESSION), id_of)?.into_iter().collect()
 }
 
 /// Deletes a session with its outcomes.
@@ -214,15 +215,15 @@ fn damaged() -> Fault {
 }
 
 fn session_key(id: u64) -> Vec<u8> {
-    [b"s".as_slice(), &id.to_be_bytes()].concat()
+    [prefixes::SESSION, &id.to_be_bytes()].concat()
 }
 
 fn held_key(user: &str) -> Vec<u8> {
-    [b"As".as_slice(), user.as_bytes()].concat()
+    [prefixes::SESSION_BYTES, user.as_bytes()].concat()
 }
 
 fn outcome_key(id: u64, number: u64) -> Vec<u8> {
-    [b"o".as_slice(), &id.to_be_bytes(), &number.to_be_bytes()].concat()
+    [prefixes::SESSION_OUTCOME, &id.to_be_bytes(), &number.to_be_bytes()].concat()
 }
 
 #[doc(hidden)]

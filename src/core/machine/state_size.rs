@@ -13,11 +13,12 @@ use std::ops::ControlFlow;
 use prost::Message;
 
 use super::overlay::Overlay;
+use super::prefixes;
 use super::view::{Direction, Span, Table, View};
 use crate::error::{Fault, REPAIR};
 
 /// The key of the row in `Table::Head`.
-const KEY: &[u8] = b"size";
+const KEY: &[u8] = prefixes::STATE_SIZE;
 /// The most rows of one step.
 const STEP_ROWS: usize = 10_000;
 /// A step ends with the row that reaches this many bytes.

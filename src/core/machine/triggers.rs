@@ -14,9 +14,9 @@ use bytes::Bytes;
 
 use super::apply::{Abort, BatchRun, done};
 use super::batch::Operation;
-use super::idempotency::key::{IdempotencyKey, KEY_BYTES_MAX};
 use super::outcome::{Outcome, OutcomeAt};
 use super::overlay::Overlay;
+use super::prefixes;
 use super::view::{Table, View};
 use crate::error::{Fault, REPAIR};
 
@@ -24,13 +24,11 @@ use crate::error::{Fault, REPAIR};
 pub const EVENT_TTL_MS: u64 = 35 * 24 * 60 * 60 * 1_000;
 /// For each new event, this many expired ones are deleted.
 const EXPIRY_FACTOR: u64 = 4;
-/// The fingerprint that marks the idempotency key of a trigger. That of a client's call is a hash.
-const MARK: [u8; blake3::OUT_LEN] = [0; blake3::OUT_LEN];
 /// The code with which a typed machine refuses a call that it cannot decode.
 const BAD_CALL_CODE: u32 = 2;
 
-const FRONT_ROW: &[u8] = b"Tf";
-const END_ROW: &[u8] = b"Tn";
+const FRONT_ROW: &[u8] = prefixes::HOOK_FRONT;
+const END_ROW: &[u8] = prefixes::HOOK_END;
 
 /// The cause of a command that the host sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,29 +44,6 @@ impl Trigger {
     pub fn event(user: &str, id: &str) -> Trigger {
         let hash = blake3::hash([user, id].join("\n").as_bytes());
         Trigger::Event(u128::from_be_bytes(std::array::from_fn(|at| hash.as_bytes()[at])))
-    }
-
-    /// The value of [`Operation::idempotency_key`].
-    pub fn to_field(self) -> String {
-        let text = match self {
-            Trigger::Event(id) => id.to_string(),
-            Trigger::Occurrence { previous_ms, at_ms } => format!("{previous_ms} {at_ms}"),
-        };
-        IdempotencyKey { text: &text, fingerprint: Some(MARK.into()) }.to_field()
-    }
-
-    pub(super) fn of(operation: &Operation) -> Option<Trigger> {
-        let field = operation.idempotency_key.as_bytes();
-        if field.len() <= KEY_BYTES_MAX || !field.starts_with(&[b'0'; 2 * MARK.len()]) {
-            return None;
-        }
-        let text = IdempotencyKey::of(operation).text;
-        Some(match text.split_once(' ') {
-            Some((previous, at)) => {
-                Trigger::Occurrence { previous_ms: previous.parse().ok()?, at_ms: at.parse().ok()? }
-            }
-            None => Trigger::Event(text.parse().ok()?),
-        })
     }
 }
 
@@ -158,15 +133,15 @@ fn number(row: Option<&[u8]>) -> Result<u64, Fault> {
 }
 
 fn event_row(id: &[u8]) -> Vec<u8> {
-    [b"Te", id].concat()
+    [prefixes::HOOK_EVENT, id].concat()
 }
 
 fn queue_row(position: u64) -> Vec<u8> {
-    [b"Tq".as_slice(), &position.to_be_bytes()].concat()
+    [prefixes::HOOK_PLACE, &position.to_be_bytes()].concat()
 }
 
 fn schedule_row(user: &str) -> Vec<u8> {
-    [b"Ts", user.as_bytes()].concat()
+    [prefixes::SCHEDULE, user.as_bytes()].concat()
 }
 
 fn damaged() -> Fault {

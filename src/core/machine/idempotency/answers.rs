@@ -15,6 +15,7 @@ use super::KeyLimits;
 use super::rows::{KeyRecord, KeyRows, OpenEntry, QueueEntry, damaged, decode, entry_key, record_key};
 use crate::error::Fault;
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt, OutcomeRow};
+use crate::machine::prefixes;
 
 /// An answer up to this size stays as long as its key. Listing it would take about as much.
 const SMALL_BYTES_MAX: u64 = 200;
@@ -122,9 +123,9 @@ impl KeyRows<'_> {
 }
 
 fn list_key(user: &str) -> Vec<u8> {
-    [b"Ah".as_slice(), user.as_bytes()].concat()
+    [prefixes::ANSWER_LIST, user.as_bytes()].concat()
 }
 
 fn place_key(user: &str, place: u64) -> Vec<u8> {
-    [b"Aq".as_slice(), user.as_bytes(), &[0], &place.to_be_bytes()].concat()
+    [prefixes::ANSWER_PLACE, user.as_bytes(), &[0], &place.to_be_bytes()].concat()
 }

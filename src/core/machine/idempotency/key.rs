@@ -1,15 +1,13 @@
-//! The forms of an idempotency key: as clients spell it, and as an operation carries it.
+//! An idempotency key, its spellings and its fingerprint.
 //!
 //! The bytes of a typed call follow the order of declarations, which an upgrade may change. So the node that
 //! receives a call adds a fingerprint that does not depend on it, and replicas need no interface.
-//!
-//! `Operation` is released and cannot gain a field. Its `idempotency_key` is therefore either a client's key,
-//! or a text that is longer than any such key: the fingerprint in hexadecimal, spaces, `:` and the key.
 
 use std::borrow::Cow;
 
 use blake3::Hash;
 
+use super::field::KeyField;
 use crate::machine::batch::Operation;
 
 /// The longest key of a client. It can never rise, because longer texts have a fingerprint.
@@ -26,21 +24,7 @@ pub struct IdempotencyKey<'a> {
 
 impl<'a> IdempotencyKey<'a> {
     pub fn of(operation: &'a Operation) -> IdempotencyKey<'a> {
-        let field = operation.idempotency_key.as_str();
-        match field.split_once(':').filter(|_| field.len() > KEY_BYTES_MAX) {
-            Some((hex, text)) => {
-                IdempotencyKey { text, fingerprint: hex.as_bytes().first_chunk().map(decode_hash) }
-            }
-            None => IdempotencyKey { text: field, fingerprint: None },
-        }
-    }
-
-    /// The value of [`Operation::idempotency_key`].
-    pub fn to_field(self) -> String {
-        let Some(fingerprint) = self.fingerprint else { return self.text.to_owned() };
-        let hex = fingerprint.to_hex();
-        let spaces = " ".repeat(KEY_BYTES_MAX.saturating_sub(hex.len() + self.text.len()));
-        [hex.as_str(), &spaces, ":", self.text].concat()
+        KeyField::of(operation).key()
     }
 
     /// The key without double quotes around it. All such spellings are one key, because some clients of HTTP
@@ -59,12 +43,6 @@ impl<'a> IdempotencyKey<'a> {
     }
 }
 
-/// Decodes the digits that a node has written. `Hash::from_hex` branches on each, which takes a microsecond.
-fn decode_hash(hex: &[u8; 2 * blake3::OUT_LEN]) -> Hash {
-    let digit = |at: usize| (hex[at] & 0xf) + 9 * (hex[at] >> 6);
-    Hash::from_bytes(std::array::from_fn(|at| (digit(2 * at) << 4) | digit(2 * at + 1)))
-}
-
 fn quote(text: &str) -> String {
     format!("\"{}\"", text.replace('\\', r"\\").replace('"', "\\\""))
 }
@@ -77,18 +55,6 @@ fn unquote(text: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn no_key_of_a_client_is_taken_for_one_with_a_fingerprint() {
-        let hash = blake3::hash(b"call");
-        for text in ["k", " ä: ", &format!("{hash}:k"), &format!("{:253}:k", hash.to_string())] {
-            for fingerprint in [None, Some(hash)] {
-                let key = IdempotencyKey { text, fingerprint };
-                let operation = Operation { idempotency_key: key.to_field(), ..Operation::default() };
-                assert_eq!(IdempotencyKey::of(&operation), key);
-            }
-        }
-    }
 
     #[test]
     fn each_spelling_leads_to_the_other() {

@@ -27,13 +27,14 @@ use super::key::IdempotencyKey;
 use crate::error::{Fault, REPAIR};
 use crate::machine::outcome::{OutcomeAt, OutcomeRow};
 use crate::machine::overlay::Overlay;
+use crate::machine::prefixes::{self, rows_of};
 use crate::machine::view::{Span, Table, View};
 
 /// The records of all keys.
-pub(crate) const RECORD_ROWS: Span = Span { start: b"i", end: Some(b"j") };
+pub(crate) const RECORD_ROWS: Span = rows_of!(prefixes::KEY_RECORD);
 /// The entries of the queue.
-pub(crate) const QUEUE_ROWS: Span = Span { start: b"q", end: Some(b"r") };
-const QUEUE_KEY: &[u8] = b"c";
+pub(crate) const QUEUE_ROWS: Span = rows_of!(prefixes::KEY_ENTRY);
+const QUEUE_KEY: &[u8] = prefixes::KEY_QUEUE;
 
 const COMPACT_ID_BYTES: usize = 16;
 /// The hash of a command only has to differ from that of another command with the same user and key.
@@ -327,7 +328,7 @@ impl KeyRows<'_> {
 /// Whether a row of `Table::Leases` is a record or an entry. Hardly any of them is read twice.
 #[inline]
 pub fn is_read_once(key: &[u8]) -> bool {
-    matches!(key, [b'i' | b'q', ..])
+    key.starts_with(prefixes::KEY_RECORD) || key.starts_with(prefixes::KEY_ENTRY)
 }
 
 /// Whether two records stand for one use of their key, whose answer may have been dropped in between.
@@ -361,19 +362,23 @@ pub(super) fn record_in(
 pub fn usage(view: &dyn View, is_issuer: impl Fn(&str) -> bool) -> Result<Vec<(String, u64)>, Fault> {
     let (mut usage, mut next) = (Vec::new(), Some(user_key("")));
     while let Some(start) = next.take() {
-        view.try_scan(Table::Leases, Span { start: &start, end: Some(QUEUE_KEY) }, |key, row| {
-            let account = String::from_utf8_lossy(&key[1..]);
-            if let Some((issuer, _)) = account.split_once(':').filter(|(prefix, _)| is_issuer(prefix)) {
-                next = Some(user_key(&format!("{issuer};")));
-                return Ok(ControlFlow::Break(()));
-            }
-            usage.push((account.into_owned(), decode(row)?));
-            Ok(if usage.len() < LISTED_ACCOUNTS_MAX {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            })
-        })?;
+        view.try_scan(
+            Table::Leases,
+            Span { start: &start, end: rows_of!(prefixes::KEY_BYTES).end },
+            |key, row| {
+                let account = String::from_utf8_lossy(&key[1..]);
+                if let Some((issuer, _)) = account.split_once(':').filter(|(prefix, _)| is_issuer(prefix)) {
+                    next = Some(user_key(&format!("{issuer};")));
+                    return Ok(ControlFlow::Break(()));
+                }
+                usage.push((account.into_owned(), decode(row)?));
+                Ok(if usage.len() < LISTED_ACCOUNTS_MAX {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
+                })
+            },
+        )?;
     }
     Ok(usage)
 }
@@ -411,9 +416,9 @@ pub(super) fn record_key(id: &[u8]) -> Vec<u8> {
 }
 
 pub(super) fn entry_key(position: u64) -> Vec<u8> {
-    [b"q".as_slice(), &position.to_be_bytes()].concat()
+    [prefixes::KEY_ENTRY, &position.to_be_bytes()].concat()
 }
 
 fn user_key(user: &str) -> Vec<u8> {
-    [b"b".as_slice(), user.as_bytes()].concat()
+    [prefixes::KEY_BYTES, user.as_bytes()].concat()
 }

@@ -25,10 +25,11 @@ use crate::error::Fault;
 use crate::id::ClusterVersion;
 use crate::machine::batch::{Act, Operation};
 use crate::machine::environment;
+use crate::machine::prefixes;
 use crate::machine::view::{Span, Table, View};
 
-const SENT: [u8; 2] = *b"On";
-const CONFIRMED: [u8; 2] = *b"Oa";
+const SENT: &[u8] = prefixes::OUTBOX_SENT;
+const CONFIRMED: &[u8] = prefixes::OUTBOX_CONFIRMED;
 
 /// The entry of another machine's log by which messages were sent, or their outcomes were given. A backup
 /// that has their effects must have that entry too.
@@ -130,11 +131,11 @@ impl Outbox<'_> {
 
     fn change_account<T: Message + Default>(
         &mut self,
-        prefix: [u8; 2],
+        prefix: &[u8],
         receiver: &str,
         change: impl FnOnce(&mut T),
     ) -> Result<(), Fault> {
-        let key = [&prefix[..], receiver.as_bytes()].concat();
+        let key = [prefix, receiver.as_bytes()].concat();
         let mut row: T = rows::decode(self.overlay.get(Table::Leases, &key)?.unwrap_or_default())?;
         change(&mut row);
         self.overlay.put(Table::Leases, key, Some(row.encode_to_vec().into()));
@@ -209,8 +210,9 @@ impl Accounts {
 
     /// Whether [`read`](Self::read) needs this row of `Table::Leases`.
     pub fn needs_row(key: &[u8]) -> bool {
-        let prefixes: [&[u8]; 5] = [&SENT, &CONFIRMED, &INBOX, b"Oh", b"Oqm"];
-        prefixes.iter().any(|prefix| key.starts_with(prefix))
+        // `m` marks the lanes of messages.
+        [SENT, CONFIRMED, INBOX, prefixes::OUTBOX_SUMMARY].iter().any(|prefix| key.starts_with(prefix))
+            || key.strip_prefix(prefixes::OUTBOX_PLACE).is_some_and(|lane| lane.starts_with(b"m"))
     }
 
     /// The last entries of other logs on which the state depends.
@@ -225,11 +227,11 @@ impl Accounts {
 /// Visits the rows with a prefix, each with the rest of its key.
 fn scan<T: Message + Default>(
     view: &dyn View,
-    prefix: [u8; 2],
+    prefix: &[u8],
     mut visit: impl FnMut(&[u8], T),
 ) -> Result<(), Fault> {
-    let end = [prefix[0], prefix[1] + 1];
-    view.try_scan(Table::Leases, Span { start: &prefix, end: Some(&end) }, |key, row| {
+    let end = prefixes::after::<2>(prefix);
+    view.try_scan(Table::Leases, Span { start: prefix, end: Some(&end) }, |key, row| {
         visit(&key[prefix.len()..], rows::decode(Bytes::copy_from_slice(row))?);
         Ok(ControlFlow::Continue(()))
     })

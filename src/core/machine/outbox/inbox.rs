@@ -24,10 +24,11 @@ use crate::machine::apply::{Abort, BatchRun};
 use crate::machine::crashes::Source;
 use crate::machine::environment;
 use crate::machine::outcome::Outcome;
+use crate::machine::prefixes;
 use crate::machine::versions::Culprit;
 use crate::machine::view::{Table, View};
 
-pub(super) const INBOX: [u8; 2] = *b"Oi";
+pub(super) const INBOX: &[u8] = prefixes::INBOX;
 /// The receiver leaves the remaining messages of a delivery for the next once its answers have this size.
 const ANSWERS_BYTES: usize = 256 << 10;
 
@@ -182,7 +183,7 @@ impl Delivery {
 impl BatchRun<'_> {
     /// Applies [`Act::Deliver`](crate::machine::batch::Act::Deliver).
     pub(in crate::machine) fn deliver(&mut self, delivery: &Delivery) -> Result<Outcome, Abort> {
-        let key = [&INBOX[..], delivery.sender.as_bytes(), &[0], &delivery.since_ms.to_be_bytes()].concat();
+        let key = [INBOX, delivery.sender.as_bytes(), &[0], &delivery.since_ms.to_be_bytes()].concat();
         let mut inbox: Inbox =
             rows::decode(self.host_rows().0.get(Table::Leases, &key)?.unwrap_or_default())?;
         let first_id = delivery.messages.first().map_or(0, |message| message.id);

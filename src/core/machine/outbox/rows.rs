@@ -21,14 +21,15 @@ use super::entry::{Entry, Kind, Lane};
 use crate::error::{Fault, REPAIR};
 use crate::id::ClusterVersion;
 use crate::machine::overlay::{Overlay, Write};
+use crate::machine::prefixes::{self, rows_of};
 use crate::machine::view::{Direction, Span, Table, View};
 
-const SUMMARY_KEY: &[u8] = b"Oh";
-const WAITING: &[u8] = b"Oe";
-const FAILED: &[u8] = b"Of";
-const QUEUED: &[u8] = b"Oq";
+const SUMMARY_KEY: &[u8] = prefixes::OUTBOX_SUMMARY;
+const WAITING: &[u8] = prefixes::OUTBOX_WAITING;
+const FAILED: &[u8] = prefixes::OUTBOX_FAILED;
+const QUEUED: &[u8] = prefixes::OUTBOX_PLACE;
 /// The waiting and the failed entries.
-pub(in crate::machine) const ENTRY_ROWS: Span = Span { start: WAITING, end: Some(b"Og") };
+pub(in crate::machine) const ENTRY_ROWS: Span = rows_of!(WAITING, FAILED);
 
 /// The counters of an outbox.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -234,7 +235,7 @@ pub fn due(
 pub fn lanes(view: &dyn View) -> Result<Vec<(Lane, u64)>, Fault> {
     let (mut lanes, mut start) = (Vec::new(), QUEUED.to_vec());
     loop {
-        let (span, mut first) = (Span { start: &start, end: Some(b"Or") }, None);
+        let (span, mut first) = (Span { start: &start, end: rows_of!(QUEUED).end }, None);
         view.scan(Table::Leases, span, Direction::Forward, &mut |key, _| {
             first = Some(read_place(key));
             ControlFlow::Break(())

@@ -14,9 +14,10 @@ use crate::error::Fault;
 use crate::machine::idempotency::rows::{RECORD_ROWS, is_same_use};
 use crate::machine::outbox::{self, ENTRY_ROWS, Entry, Kind};
 use crate::machine::overlay::Overlay;
+use crate::machine::prefixes;
 use crate::machine::view::{Span, Table, View};
 
-const KEY: &[u8] = b"Vt";
+const KEY: &[u8] = prefixes::ROLLBACK_EFFECTS;
 /// Entries for further targets are counted together, without a name.
 const TARGETS_MAX: usize = 100;
 /// A preview counts this many entries, and as many keys.

@@ -6,9 +6,10 @@ use super::decode;
 use crate::error::Fault;
 use crate::id::{ClusterVersion, Digest};
 use crate::machine::overlay::Overlay;
+use crate::machine::prefixes;
 use crate::machine::view::{Table, View};
 
-const KEY: &[u8] = b"Vh";
+const KEY: &[u8] = prefixes::MODULE_HISTORY;
 /// The number of changes that are kept.
 pub const CHANGES_MAX: usize = 100;
 

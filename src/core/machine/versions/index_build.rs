@@ -14,6 +14,7 @@ use crate::error::Fault;
 use crate::machine::apply::{BatchRun, done};
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::overlay::Overlay;
+use crate::machine::prefixes;
 use crate::machine::view::{Direction, Span, Table};
 
 /// A build is abandoned after this time without a step.
@@ -77,7 +78,7 @@ pub struct IndexBuild {
 impl IndexBuild {
     /// The key in `Table::Leases` that lists a changed row.
     pub fn change_key(&self, key: &[u8]) -> Vec<u8> {
-        [&b"Vb"[..], &self.id.to_be_bytes(), key].concat()
+        [prefixes::BUILD_CHANGE, &self.id.to_be_bytes(), key].concat()
     }
 
     /// Reads the value under such a key: the row before its change, if it existed.

@@ -11,9 +11,10 @@ use bytes::Bytes;
 use super::Safeguards;
 use crate::error::Fault;
 use crate::machine::overlay::Write;
+use crate::machine::prefixes::{self, rows_of};
 use crate::machine::view::{Direction, Span, Table, View};
 
-const ROWS: Span = Span { start: b"Vm", end: Some(b"Vn") };
+const ROWS: Span = rows_of!(prefixes::KEPT_MEMORY);
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// Adds the writes that replace or delete the chunks, if the batch has replaced or discarded the kept state.

@@ -8,9 +8,10 @@ use super::tripwire::Tripwire;
 use crate::error::Fault;
 use crate::machine::clock_step::ClockStep;
 use crate::machine::overlay::{Overlay, Write};
+use crate::machine::prefixes;
 use crate::machine::view::{Table, View};
 
-const KEY: &[u8] = b"Vs";
+const KEY: &[u8] = prefixes::SAFEGUARDS;
 
 /// The state before an upgrade, which exists as the undo rows of one generation.
 #[derive(Clone, PartialEq, Eq, Message)]

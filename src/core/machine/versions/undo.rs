@@ -15,9 +15,10 @@ use crate::id::ClusterVersion;
 use crate::machine::crashes::Crashes;
 use crate::machine::outbox;
 use crate::machine::overlay::Overlay;
+use crate::machine::prefixes;
 use crate::machine::view::{Direction, Span, Table, View, Visitor, scan_over};
 
-const PREFIX: &[u8] = b"Vu";
+const PREFIX: &[u8] = prefixes::UNDO;
 /// The bytes before the table in the key of an undo row.
 const HEADER_BYTES: usize = PREFIX.len() + 8;
 /// The most rows that are read at once for a list.
@@ -54,7 +55,7 @@ pub(super) fn record(overlay: &mut Overlay, kept: &mut KeptState) -> Result<(), 
     let (base, mut updates) = (overlay.base(), Vec::new());
     for table in [Table::Store, Table::Leases] {
         for (key, after) in overlay.written(table) {
-            if table == Table::Leases && key.starts_with(b"V") {
+            if table == Table::Leases && key.starts_with(prefixes::KEPT_BY_ROLLBACKS) {
                 continue;
             }
             let undo_key = undo_key(kept.generation, table as u8, key);

@@ -12,9 +12,10 @@ use crate::id::{ClusterVersion, Digest};
 use crate::machine::apply::BatchRun;
 use crate::machine::batch::Upgrade;
 use crate::machine::outcome::Outcome;
+use crate::machine::prefixes;
 use crate::machine::view::Table;
 
-const KEY: &[u8] = b"Va";
+const KEY: &[u8] = prefixes::LAST_UPGRADE;
 
 /// The request and the answer of the last upgrade.
 #[derive(Clone, PartialEq, Eq, Message)]

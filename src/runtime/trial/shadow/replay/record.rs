@@ -16,6 +16,7 @@ use crate::machine::guest::{Components, World};
 use crate::machine::isolation::ISOLATION_ROW;
 use crate::machine::leak_check::LEAK_ROW;
 use crate::machine::outcome::Outcome;
+use crate::machine::prefixes;
 use crate::machine::random::{SEED_ROW, SecretSeed};
 use crate::machine::versions::VersionAct;
 use crate::machine::view::{Direction, Span, Table, View, Visitor};
@@ -321,8 +322,8 @@ fn hidden(table: Table) -> Option<Span<'static>> {
     match table {
         Table::Store => None,
         Table::Events => Some(ALL),
-        Table::Head => Some(Span { start: b"settled/", end: Some(b"settled0") }),
-        Table::Leases => Some(Span { start: b"V", end: Some(b"W") }),
+        Table::Head => Some(prefixes::FAILED_INPUT_ROWS),
+        Table::Leases => Some(prefixes::ROWS_KEPT_BY_ROLLBACKS),
     }
 }
 
