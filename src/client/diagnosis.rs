@@ -66,19 +66,7 @@ fn examine(nodes: &[NodeOverview], outdated_machines: &[String]) -> Vec<Finding>
         let check = HealthCheck { name: name.into(), problem, fails: false };
         findings.push(Finding { node: node.into(), check });
     };
-    let mut offsets_ms =
-        Vec::from_iter(nodes.iter().flat_map(|node| &node.report).map(|it| it.clock_offset_ms));
-    offsets_ms.sort_unstable();
-    // The answering node's clock may be the wrong one. Of two clocks, neither is known to be right.
-    let (usual_ms, others) = match offsets_ms.len() {
-        ..3 => {
-            let examined = nodes
-                .iter()
-                .filter_map(|it| Some((it.report.as_ref().ok()?.clock_offset_ms.abs(), &it.member.name)));
-            (0, format!("that of {}, and either may be wrong", examined.min().map_or("", |(_, name)| name)))
-        }
-        count => (offsets_ms[count / 2], "most nodes'".into()),
-    };
+    let (usual_ms, others) = reference_clock(nodes);
     for node in nodes {
         let name = &*node.member.name;
         match &node.report {
@@ -133,6 +121,22 @@ pub fn upgrade_advice(machine: &str) -> String {
     )
 }
 
+/// The offset with which the clocks are compared, and its description. The answering node's clock may be the
+/// wrong one. If half of the clocks differ from the other half, neither is known to be right.
+fn reference_clock(nodes: &[NodeOverview]) -> (i64, String) {
+    let examined =
+        nodes.iter().filter_map(|it| Some((it.report.as_ref().ok()?.clock_offset_ms, &it.member.name)));
+    let mut clocks = Vec::from_iter(examined);
+    clocks.sort_unstable();
+    let Some(&upper) = clocks.get(clocks.len() / 2) else { return (0, String::new()) };
+    let lower = clocks[(clocks.len() - 1) / 2];
+    if clocks.len() >= 3 && lower.0.abs_diff(upper.0) <= CLOCK_OFFSET_MS_MAX {
+        return (upper.0, "most nodes'".into());
+    }
+    let (offset_ms, name) = if lower.0.abs() <= upper.0.abs() { lower } else { upper };
+    (offset_ms, format!("that of {name}, and either may be wrong"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -145,6 +149,15 @@ mod tests {
             member,
             report: Ok(NodeReport { clock_offset_ms, unapplied, ..NodeReport::default() }),
         }
+    }
+
+    #[test]
+    fn half_of_the_clocks_are_not_called_most() {
+        let nodes = [("a", 0), ("b", 0), ("c", 9_000), ("d", 9_000)].map(|(name, ms)| node(name, "1", ms, 0));
+        let found = Vec::from_iter(examine(&nodes, &[]).into_iter().map(|it| (it.node, it.check.problem)));
+        let problem =
+            "its clock differs by +9000 ms from that of b, and either may be wrong: run NTP on all nodes";
+        assert_eq!(found, ["c", "d"].map(|name| (name.to_owned(), problem.to_owned())));
     }
 
     #[test]

@@ -186,6 +186,9 @@ impl ClusterVersion {
     /// From this one on, nodes check each other's copies before they give up their own.
     #[doc(hidden)]
     pub const CHECKED_COPIES: ClusterVersion = ClusterVersion(11);
+    /// From this one on, keys, history and kept states age by elapsed time, whatever the clocks show.
+    #[doc(hidden)]
+    pub const ELAPSED_TIME: ClusterVersion = ClusterVersion(11);
     /// The newest one that this build supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::CHECKED_COPIES;
 

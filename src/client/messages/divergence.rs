@@ -220,7 +220,7 @@ impl Explanation {
                 Some(Act::Version(version)) => match version.step {
                     Some(VersionAct::Create(_)) => "create",
                     Some(VersionAct::Seed(_) | VersionAct::Isolate(_)) => "configure",
-                    Some(VersionAct::StepClock(_)) => "step the clock",
+                    Some(VersionAct::StepClock(_) | VersionAct::Gap(_)) => "step the clock",
                     Some(VersionAct::CrashedQueries(_)) => "crashed queries",
                     Some(VersionAct::Erase(_)) => "erase a user",
                     Some(VersionAct::Tripwire(_)) => "check data",

@@ -18,6 +18,7 @@ use crate::raft::simulation::state::State;
 use crate::raft::{MultiRaft, MultiRaftConfig};
 use crate::time::Now;
 
+mod clocks;
 mod commit_broadcast;
 mod faults;
 mod leases;

@@ -178,6 +178,8 @@ pub(super) struct StepContext<'a> {
     pub(super) config: &'a MultiRaftConfig,
     /// The clocks, read once for the whole call.
     pub(super) now: Now,
+    /// See [`MultiRaft::set_drift`](super::MultiRaft::set_drift).
+    pub(super) drift_ms: u64,
     /// Whether more than `crowded_groups` are awake.
     pub(super) is_crowded: bool,
     /// Knows which nodes are absent, and which groups sleep without them.
@@ -189,4 +191,15 @@ pub(super) struct StepContext<'a> {
     pub(super) last_write: &'a mut u64,
     /// When groups want to be visited, by the monotonic clock.
     pub(super) deadlines: &'a mut BTreeSet<(u64, GroupId)>,
+}
+
+impl StepContext<'_> {
+    /// The clocks for the log clock.
+    pub(super) fn steady_now(&self) -> Now {
+        without_drift(self.now, self.drift_ms)
+    }
+}
+
+pub(super) fn without_drift(now: Now, drift_ms: u64) -> Now {
+    Now { monotonic_ms: now.monotonic_ms.saturating_sub(drift_ms), ..now }
 }

@@ -13,21 +13,21 @@ use raft::{Config, RaftState, RawNode, StateRole};
 
 use super::leader_lease::{LeaderLease, VotePromise};
 use crate::entry::{Entry, LogWrite, Membership};
-use crate::id::{GroupId, Index, LogTime, NodeId, ReplicaId, Term};
+use crate::id::{ClusterVersion, GroupId, Index, LogTime, NodeId, ReplicaId, Term};
 use crate::machine::batch::{Batch, Operation};
 use crate::machine::clock_step::ClockStep;
 use crate::raft::config::{MultiRaftConfig, StepContext};
 use crate::raft::group::election::ElectionTimeout;
 use crate::raft::group::read::Reads;
 use crate::raft::input::{GroupStart, ProposalId, ReadId};
-use crate::raft::log_cache::{LogCache, MissingEntries, from_engine};
+use crate::raft::log_cache::{LogCache, MissingEntries, from_engine, stamp_of};
 use crate::raft::log_clock::LogClock;
 use crate::raft::message::{PeerBody, PeerMessage, from_engine_message, to_engine_message};
 use crate::raft::output::{
     ApplyJob, GroupStatus, LogLoad, PeerOut, ProposeError, Proposed, ReadError, Role, RoleChange,
     SnapshotHead,
 };
-use crate::raft::proposals::Proposals;
+use crate::raft::proposals::{PendingBatch, Proposals};
 #[cfg(test)]
 use crate::raft::simulation::Bug;
 use crate::raft::startup_check;
@@ -195,6 +195,7 @@ impl Group {
             awake: false,
             is_parking: false,
         };
+        group.clock.note_batch(context.steady_now());
         let mut is_changed = false;
         for change in late_changes {
             is_changed |= group.change_membership(change.index, &change.data);
@@ -407,7 +408,7 @@ impl Group {
                 .extend(refused.into_iter().map(|id| (id, ProposeError::NotLeader { leader })));
             self.proposals.mark_uncertain(context.now.monotonic_ms);
         } else if self.clock.term() != term {
-            self.clock.start(term, context.now, self.node.store().last_stamp());
+            self.clock.start(term, context.steady_now(), self.node.store().last_stamp());
             self.commit_broadcast.lead(self.committed());
         }
     }
@@ -421,35 +422,41 @@ impl Group {
         if !self.leads() || self.node.raft.lead_transferee.is_some() {
             return;
         }
-        while let Some(mut batch) = self.proposals.next_batch(free > 0) {
+        while let Some(batch) = self.proposals.next_batch(free > 0) {
             free = free.saturating_sub(1);
-            let (index, term) = (Index(self.node.raft.raft_log.last_index() + 1), Term(self.node.raft.term));
-            let held_bytes = batch.held_bytes();
-            self.proposals.sent(index, term, batch.ids.clone(), held_bytes);
-            if let Some(step) = ClockStep::among(&mut batch.operations) {
-                self.clock.step(step, index, context.now);
+            // Not at the start of the term, where it would wake every idle machine of a node that starts.
+            if let Some(gap) = self.clock.gap(context.steady_now())
+                && context.config.version >= ClusterVersion::ELAPSED_TIME
+            {
+                self.append_batch(PendingBatch::of_group(gap.into()), context);
             }
-            let begins_term = self.clock.is_fresh();
-            let time_ms = self.clock.stamp(context.now).0;
-            let version = context.config.version.0;
-            let mut data =
-                Batch { time_ms, operations: batch.operations, begins_term, version }.encode_to_vec();
-            WallOffset::append(&mut data, time_ms, context.now);
-            if self.node.propose(Vec::new(), data).is_ok() {
-                self.unsynced.add_batch();
-                self.thrifty.begin_round(context);
-                let committed = self.committed();
-                self.commit_broadcast.appended(
-                    committed,
-                    context.now.monotonic_ms,
-                    context.config.news_delay_ms,
-                );
-                context.out.proposed.push(Proposed { group: self.id, index, term, ids: batch.ids });
-            } else {
-                // This replica is being removed from the group it still leads.
-                let refuse = |id| (id, ProposeError::NotLeader { leader: None });
-                context.out.refused.extend(self.proposals.not_sent().into_iter().map(refuse));
-            }
+            self.append_batch(batch, context);
+        }
+    }
+
+    /// Stamps a batch, and appends it to the log.
+    fn append_batch(&mut self, mut batch: PendingBatch, context: &mut StepContext) {
+        let (index, term) = (Index(self.node.raft.raft_log.last_index() + 1), Term(self.node.raft.term));
+        let held_bytes = batch.held_bytes();
+        self.proposals.sent(index, term, batch.ids.clone(), held_bytes);
+        if let Some(step) = ClockStep::among(&mut batch.operations) {
+            self.clock.step(step, index, context.steady_now());
+        }
+        let begins_term = self.clock.is_fresh();
+        let time_ms = self.clock.stamp(context.steady_now()).0;
+        let version = context.config.version.0;
+        let mut data = Batch { time_ms, operations: batch.operations, begins_term, version }.encode_to_vec();
+        WallOffset::append(&mut data, time_ms, context.now);
+        if self.node.propose(Vec::new(), data).is_ok() {
+            self.unsynced.add_batch();
+            self.thrifty.begin_round(context);
+            let committed = self.committed();
+            self.commit_broadcast.appended(committed, context.now.monotonic_ms, context.config.news_delay_ms);
+            context.out.proposed.push(Proposed { group: self.id, index, term, ids: batch.ids });
+        } else {
+            // This replica is being removed from the group it still leads.
+            let refuse = |id| (id, ProposeError::NotLeader { leader: None });
+            context.out.refused.extend(self.proposals.not_sent().into_iter().map(refuse));
         }
     }
 
@@ -465,6 +472,9 @@ impl Group {
         let must_sync = ready.must_sync();
         if let Some(changed) = ready.hs() {
             self.unsynced.set_hard_state(startup_check::from_engine(changed));
+        }
+        if entries.iter().any(|entry| stamp_of(entry).is_some()) {
+            self.clock.note_batch(context.steady_now());
         }
         self.node.mut_store().append(&entries);
         self.node.advance_append_async(ready);
@@ -534,7 +544,7 @@ impl Group {
                 && let Some(mut message) = from_engine_message(message)
             {
                 if let PeerBody::ReadIndexReply { index, time, .. } = &mut message.body {
-                    *time = self.time_at(*index, context.now).unwrap_or_default();
+                    *time = self.time_at(*index, context.steady_now()).unwrap_or_default();
                 }
                 self.send_or_hold(PeerOut { to, group: self.id, message }, context);
             }

@@ -311,7 +311,7 @@ fn cost(entry: &eraftpb::Entry) -> usize {
 }
 
 /// The timestamp of a batch, which is the first field of the encoding. None for other entries.
-fn stamp_of(entry: &eraftpb::Entry) -> Option<LogTime> {
+pub(super) fn stamp_of(entry: &eraftpb::Entry) -> Option<LogTime> {
     const STAMP_KEY: u8 = 1 << 3;
     if entry.get_entry_type() != eraftpb::EntryType::EntryNormal {
         return None;

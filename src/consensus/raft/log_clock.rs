@@ -4,14 +4,22 @@
 //! the start of a term it catches up with wall time. Otherwise only a [`ClockStep`] makes it jump, or
 //! go below the previous timestamp.
 //!
-//! The wall time that a node passes in is the cluster's, and 0 while that is unknown.
+//! Every replica notes when it has received the last batch. A new leader thus knows how much of the time
+//! since then has surely passed, and reports the rest as a [`TimeGap`], during which no data ages.
+//!
+//! The wall time that a node passes in is the cluster's, and 0 while that is unknown. The monotonic time is
+//! corrected for its drift.
 
 use crate::id::{Index, LogTime, Term};
+use crate::machine::aging::TimeGap;
 use crate::machine::clock_step::ClockStep;
 use crate::time::Now;
 
 /// A smaller step changes nothing, so that a repetition costs nothing.
 const STEP_MS_MIN: u64 = 1_000;
+
+/// A shorter gap counts as elapsed time, so that an ordinary election adds no batch.
+const GAP_MS_MIN: u64 = 5_000;
 
 /// The log clock of one group, while this replica leads.
 #[derive(Debug, Default)]
@@ -28,6 +36,8 @@ pub(super) struct LogClock {
     stamped: bool,
     /// The index of the last step of this term, and the time before it.
     last_step: (Index, LogTime),
+    /// The monotonic time since which this replica's log has had its last batch.
+    received_ms: u64,
 }
 
 impl LogClock {
@@ -45,7 +55,20 @@ impl LogClock {
             last_ms: last.0,
             stamped: false,
             last_step: Default::default(),
+            received_ms: self.received_ms,
         };
+    }
+
+    /// Notes that the log has got a batch or a snapshot, or has been opened.
+    pub(super) fn note_batch(&mut self, now: Now) {
+        self.received_ms = now.monotonic_ms;
+    }
+
+    /// The gap that must precede the first batch of this term.
+    pub(super) fn gap(&self, now: Now) -> Option<TimeGap> {
+        let from_ms = self.last_ms.saturating_add(now.monotonic_ms.saturating_sub(self.received_ms));
+        let is_first = self.is_fresh() && self.last_ms > 0;
+        (is_first && self.read(now).0.saturating_sub(from_ms) >= GAP_MS_MIN).then_some(TimeGap { from_ms })
     }
 
     /// The current log time.

@@ -12,7 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use crate::entry::LogWrite;
 use crate::id::{GroupId, Index, LogTime, NodeId};
 use crate::machine::batch::Operation;
-use crate::raft::config::{MultiRaftConfig, StepContext};
+use crate::raft::config::{MultiRaftConfig, StepContext, without_drift};
 use crate::raft::early_messages::EarlyMessages;
 use crate::raft::group::{Group, ParkedGroup, ReceivedSnapshot};
 use crate::raft::input::{GroupStart, Input, ProposalId, ReadId};
@@ -64,6 +64,7 @@ pub struct MultiRaft {
     last_write: u64,
     /// Bytes of commands that are not applied yet, of all groups.
     held_bytes: usize,
+    drift_ms: u64,
 }
 
 impl MultiRaft {
@@ -81,7 +82,15 @@ impl MultiRaft {
             deadlines: BTreeSet::new(),
             last_write: 0,
             held_bytes: 0,
+            drift_ms: 0,
         }
+    }
+
+    /// Sets how much of the monotonic time the log clocks leave out, because that clock runs fast. It must
+    /// rise more slowly than that time.
+    #[doc(hidden)]
+    pub fn set_drift(&mut self, drift_ms: u64) {
+        self.drift_ms = drift_ms;
     }
 
     /// Handles what happened since the last call, and appends the results to `out`. Proposals and reads of
@@ -178,8 +187,16 @@ impl MultiRaft {
         let (last_write, deadlines) = (&mut self.last_write, &mut self.deadlines);
         let is_crowded = self.awake.len() > self.config.crowded_groups;
         let wake_queue = &mut self.wake_queue;
-        let mut context =
-            StepContext { config: &self.config, now, is_crowded, wake_queue, out, last_write, deadlines };
+        let mut context = StepContext {
+            config: &self.config,
+            now,
+            drift_ms: self.drift_ms,
+            is_crowded,
+            wake_queue,
+            out,
+            last_write,
+            deadlines,
+        };
         // Sound: of a group that panicked half way, only the lists of ids are used again.
         let end = catch_unwind(AssertUnwindSafe(|| work(group, &mut context)));
         match end {
@@ -247,8 +264,16 @@ impl MultiRaft {
         let Some(Slot::Parked(parked)) = groups.get_mut(&id) else {
             return self.touch(now, id, out, |group, context| group.truncate(to, context));
         };
-        let mut context =
-            StepContext { config, now, is_crowded: false, wake_queue, out, last_write, deadlines };
+        let mut context = StepContext {
+            config,
+            now,
+            drift_ms: self.drift_ms,
+            is_crowded: false,
+            wake_queue,
+            out,
+            last_write,
+            deadlines,
+        };
         // Its only output comes last, so a panic leaves none.
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| parked.truncate(to, &mut context))) {
             self.quarantine(id, reason_of(panic.as_ref()), out);
@@ -394,8 +419,16 @@ impl MultiRaft {
         let (last_write, deadlines) = (&mut self.last_write, &mut self.deadlines);
         let is_crowded = self.awake.len() > self.config.crowded_groups;
         let wake_queue = &mut self.wake_queue;
-        let mut context =
-            StepContext { config: &self.config, now, is_crowded, wake_queue, out, last_write, deadlines };
+        let mut context = StepContext {
+            config: &self.config,
+            now,
+            drift_ms: self.drift_ms,
+            is_crowded,
+            wake_queue,
+            out,
+            last_write,
+            deadlines,
+        };
         let opened = catch_unwind(AssertUnwindSafe(|| Group::open(start, &mut context)))
             .unwrap_or_else(|panic| Err(reason_of(panic.as_ref())));
         match opened {
@@ -480,6 +513,7 @@ impl MultiRaft {
 
     /// The log time of a group that this node leads: the timestamp that a batch would get now.
     pub fn log_time(&self, now: Now, group: GroupId) -> Option<LogTime> {
+        let now = without_drift(now, self.drift_ms);
         self.inspect(group, |group| group.log_time(now), |parked| parked.log_time(now))?
     }
 

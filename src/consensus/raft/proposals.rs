@@ -61,6 +61,11 @@ pub(super) struct Proposals {
 }
 
 impl PendingBatch {
+    /// A batch with an operation of the group itself, for which nobody waits.
+    pub(super) fn of_group(operation: Operation) -> PendingBatch {
+        PendingBatch { operations: vec![operation], is_alone: true, ..PendingBatch::default() }
+    }
+
     /// The bytes that count against the limits.
     pub(super) fn held_bytes(&self) -> usize {
         self.bytes + self.ids.len() * OVERHEAD_BYTES

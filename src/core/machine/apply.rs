@@ -296,6 +296,7 @@ impl<'a> BatchRun<'a> {
         self.read_size()?;
         self.safeguards = Safeguards::of_batch(self.host_rows().0)?;
         let had_safeguards = self.safeguards != Safeguards::default();
+        self.skip_jump(batch)?;
         self.safeguards.expire(self.time_ms);
         let (version, is_resident) = (self.version, self.is_resident());
         self.call_state().set_rules(version, is_resident);

@@ -189,6 +189,7 @@ impl Handling {
             VersionAct::Isolate(_) => since(ClusterVersion::ISOLATION),
             VersionAct::CrashedQueries(_) => since(ClusterVersion::GUARDED_QUERIES),
             VersionAct::StepClock(_) => alone(ClusterVersion::AGREED_TIME),
+            VersionAct::Gap(_) => alone(ClusterVersion::ELAPSED_TIME),
             VersionAct::Erase(_) => since(ClusterVersion::ERASURE),
         }
     }

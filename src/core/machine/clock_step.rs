@@ -4,9 +4,9 @@
 //! | --- | --- | --- |
 //! | leases and sessions | keep their remaining time | keep their remaining time |
 //! | timers | keep their date | keep their remaining time if they were set in the future, else their date |
-//! | idempotency keys | age | keep their age |
-//! | a guard | ages | keeps its remaining time |
-//! | the state before an upgrade | ages | is dropped, because its rows have the former times |
+//! | keys, history, the kept state, a guard | keep their age: see `aging` | keep their age |
+//!
+//! Before cluster version 11, a step forward ages all of those, and a step back drops the kept state.
 
 use std::ops::ControlFlow;
 
@@ -19,6 +19,7 @@ use super::versions::{VersionAct, VersionStep};
 use super::view::View;
 use super::{lease, outbox};
 use crate::error::Fault;
+use crate::id::ClusterVersion;
 
 /// The parameters of [`VersionAct::StepClock`]. The leader sets both times as it stamps the batch.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -52,6 +53,11 @@ impl ClockStep {
             return false;
         };
         matches!(version, VersionStep { step: Some(VersionAct::StepClock(_)) })
+    }
+
+    /// Its length, which is negative for a rewind.
+    pub(super) fn by_ms(&self) -> i64 {
+        self.to_ms.wrapping_sub(self.from_ms) as i64
     }
 
     /// The time that is as far from the step's end as `time_ms` is from its start.
@@ -88,8 +94,14 @@ impl BatchRun<'_> {
         }
         if is_rewind {
             self.rewind_outbox(&step)?;
-            self.keys().rewind(step.from_ms - step.to_ms)?;
-            self.safeguards.rewind(&step);
+            self.safeguards.prepare_rewind(step.from_ms);
+            if self.version >= ClusterVersion::ELAPSED_TIME {
+                self.keep_ages(&step)?;
+            } else {
+                self.keys().shift(step.by_ms())?;
+                self.safeguards.discard_state();
+                self.safeguards.shift(&step);
+            }
         }
         Ok(done())
     }

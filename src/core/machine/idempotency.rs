@@ -3,8 +3,8 @@
 //! Each user has separate keys, and a separate limit on their bytes, so that no user can take the room of
 //! another. A repetition has the bytes of the first command or, from cluster version 9 on, its fingerprint.
 //!
-//! A key expires when its first use is older than the setting `idempotency_ttl`. Commands with keys delete
-//! more expired keys than they add, which keeps pace with any load; the leader proposes
+//! A key expires when its first use is older than the setting `idempotency_ttl`, by elapsed time. Commands
+//! with keys delete more expired keys than they add, which keeps pace with any load; the leader proposes
 //! [`Act::ExpireKeys`](super::batch::Act::ExpireKeys) for the rest.
 //!
 //! A fork keeps the keys: they describe exactly the commands that the restored state contains.

@@ -24,6 +24,7 @@
 //! - `table_edits`: the conditions of that user's writes
 //! - `triggers`: applies the events of hooks and the occurrences of schedules once
 //! - `clock_step`: moves a machine's time forward or back; `erasure`: removes the host's data of an end user
+//! - `aging`: lets keys, history and kept states keep their age when that time jumps
 //! - `leak_check`: finds globals that carry one user's identity into another's input
 //! - `observation`: records whether the answer of a query can be reused
 //! - `principal`: the kind, name, roles and claims of a caller; `environment`: names such as `shop@staging`
@@ -33,6 +34,7 @@
 //! - [`call`]: everything that one call into a guest may do to the state, with its limits
 //! - [`outcome`]: the results that clients receive; `input_records`: each input with its cost, for operators
 
+pub mod aging;
 pub mod apply;
 pub mod batch;
 pub mod call;

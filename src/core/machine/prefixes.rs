@@ -50,6 +50,7 @@ prefixes! { IN_LEASES:
     HOOK_PLACE = b"Tq";
     HOOK_FRONT = b"Tf";
     HOOK_END = b"Tn";
+    HOOK_SHIFT = b"To";
     SCHEDULE = b"Ts";
 
     MODULE_HISTORY = b"Vh";
@@ -59,6 +60,7 @@ prefixes! { IN_LEASES:
     UNDO = b"Vu";
     BUILD_CHANGE = b"Vb";
     KEPT_MEMORY = b"Vm";
+    HISTORY_SHIFTS = b"Vc";
     SEED = b"Vr";
     ISOLATION = b"Vi";
     LEAK = b"Vg";

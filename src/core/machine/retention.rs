@@ -1,7 +1,7 @@
 //! Event retention: finds the revision up to which a leader trims a machine's history.
 //!
-//! History is limited by number of revisions, by age in log time and by bytes of events, whichever limit is
-//! reached first. The leader proposes the trim, so it happens at the same revision on all replicas. Only
+//! History is limited by number of revisions, by age in elapsed time and by bytes of events, whichever limit
+//! is reached first. The leader proposes the trim, so it happens at the same revision on all replicas. Only
 //! whole rows are trimmed, and only once a limit is exceeded by an eighth: so a trim takes few reads, and a
 //! machine that writes constantly is not trimmed constantly.
 //!
@@ -9,6 +9,7 @@
 
 use std::ops::ControlFlow;
 
+use super::aging::HistoryShifts;
 use super::batch::AppliedState;
 use super::event::{self, RowHead};
 use super::view::View;
@@ -28,7 +29,8 @@ pub enum Found {
 }
 
 /// The limits of a machine's history at a point in time. Rows beyond any of them can be discarded.
-struct HistoryLimits {
+struct HistoryLimits<'a> {
+    shifts: &'a HistoryShifts,
     /// Rows with only revisions before this one are beyond the limit on revisions.
     first: Revision,
     /// Rows from before this log time are too old.
@@ -37,13 +39,14 @@ struct HistoryLimits {
     after_bytes: u64,
 }
 
-impl HistoryLimits {
+impl<'a> HistoryLimits<'a> {
     /// The limits at `now_ms`, each raised by `more` eighths.
-    fn of(applied_state: &AppliedState, now_ms: u64, more: u64) -> HistoryLimits {
+    fn of(applied_state: &AppliedState, shifts: &'a HistoryShifts, now_ms: u64, more: u64) -> Self {
         let kept = applied_state.settings.in_force();
         let with_more = |kept: u64| kept.saturating_add((kept / 8).saturating_mul(more));
         let revisions = with_more(kept.history_revisions);
         HistoryLimits {
+            shifts,
             first: Revision(applied_state.revision.next().0.saturating_sub(revisions)),
             since_ms: now_ms.saturating_sub(with_more(kept.history_ms)),
             after_bytes: applied_state.event_bytes.saturating_sub(with_more(kept.history_bytes)),
@@ -52,7 +55,8 @@ impl HistoryLimits {
 
     /// Whether all of a row can be discarded. The row ends where `next` begins.
     fn can_skip(&self, row: &RowHead, next: Revision) -> bool {
-        next <= self.first || row.time_ms < self.since_ms || row.bytes_before < self.after_bytes
+        let time_ms = self.shifts.shifted_ms(row.first, row.time_ms);
+        next <= self.first || time_ms < self.since_ms || row.bytes_before < self.after_bytes
     }
 }
 
@@ -62,12 +66,14 @@ pub fn look(view: &dyn View, applied_state: &AppliedState, now_ms: u64) -> Resul
     let Some(first) = first_row(view, applied_state)? else {
         return Ok(Found::Within { until_ms: u64::MAX });
     };
-    if !can_skip_row(view, applied_state, &first, &HistoryLimits::of(applied_state, now_ms, 1))? {
+    let shifts = HistoryShifts::read(view)?;
+    if !can_skip_row(view, applied_state, &first, &HistoryLimits::of(applied_state, &shifts, now_ms, 1))? {
         let kept_ms = applied_state.settings.in_force().history_ms;
-        let until_ms = first.time_ms.saturating_add(kept_ms).saturating_add(kept_ms / 8).saturating_add(1);
+        let time_ms = shifts.shifted_ms(first.first, first.time_ms);
+        let until_ms = time_ms.saturating_add(kept_ms).saturating_add(kept_ms / 8).saturating_add(1);
         return Ok(Found::Within { until_ms });
     }
-    let cut = first_kept(view, applied_state, first, &HistoryLimits::of(applied_state, now_ms, 0))?;
+    let cut = first_kept(view, applied_state, first, &HistoryLimits::of(applied_state, &shifts, now_ms, 0))?;
     Ok(Found::Cut(cut))
 }
 

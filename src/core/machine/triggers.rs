@@ -5,9 +5,10 @@
 //!
 //! | row of `Table::Leases` | meaning |
 //! | --- | --- |
-//! | `Te` id | the log time at which an event succeeded |
+//! | `Te` id | the log time at which an event succeeded, less `To` at that time |
 //! | `Tq` position | the id of an event, in the order of these times |
 //! | `Tf`, `Tn` | the first and the next position of that queue |
+//! | `To` | how far the machine's time has jumped since the first event; from cluster version 11 on |
 //! | `Ts` user | the last occurrence of a schedule |
 
 use bytes::Bytes;
@@ -19,6 +20,7 @@ use super::overlay::Overlay;
 use super::prefixes;
 use super::view::{Table, View};
 use crate::error::{Fault, REPAIR};
+use crate::id::ClusterVersion;
 
 /// How long an event is remembered at least. Stripe can resend one for 30 days.
 pub const EVENT_TTL_MS: u64 = 35 * 24 * 60 * 60 * 1_000;
@@ -72,8 +74,12 @@ impl BatchRun<'_> {
         if self.host_rows().0.get(Table::Leases, &event_row(id))?.is_some() {
             return Ok(done());
         }
-        let (outcome, now_ms) = (self.operation(operation)?, self.time_ms);
+        let outcome = self.operation(operation)?;
         if matches!(outcome, Outcome::Ok(_)) {
+            // The replay files of earlier versions lack the row.
+            let has_shift = self.version >= ClusterVersion::ELAPSED_TIME;
+            let shift_ms = if has_shift { read_shift(self.host_rows().0)? } else { 0 };
+            let now_ms = self.time_ms.saturating_sub_signed(shift_ms);
             remember(self.host_rows().0, id, now_ms)?;
         }
         Ok(outcome)
@@ -118,6 +124,19 @@ fn remember(overlay: &mut Overlay, id: &[u8], now_ms: u64) -> Result<(), Fault> 
     overlay.put(Table::Leases, queue_row(end), Some(Bytes::copy_from_slice(id)));
     write(overlay, END_ROW, end + 1);
     Ok(())
+}
+
+/// Lets all events keep their age while the machine's time jumps.
+pub(super) fn shift_events(overlay: &mut Overlay, by_ms: i64) -> Result<(), Fault> {
+    if read(overlay, END_ROW)? > 0 {
+        let shift_ms = read_shift(overlay)?.saturating_add(by_ms);
+        write(overlay, prefixes::HOOK_SHIFT, shift_ms.cast_unsigned());
+    }
+    Ok(())
+}
+
+fn read_shift(overlay: &Overlay) -> Result<i64, Fault> {
+    read(overlay, prefixes::HOOK_SHIFT).map(u64::cast_signed)
 }
 
 fn read(overlay: &Overlay, key: &[u8]) -> Result<u64, Fault> {

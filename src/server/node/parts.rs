@@ -91,6 +91,7 @@ thread_safe!(NodeParts: base, router, modules, commands, machines, leases, deliv
 impl NodeParts {
     /// Builds the router and the features. `found` has the logs and states of the machines to be opened.
     pub fn new(base: Base, threads: Threads, removal: Arc<Removal>, found: StartupState) -> NodeParts {
+        base.context.cluster_clock.note_logged(found.last_time());
         let router = Arc::new(Router::new(&base));
         let modules = Arc::new(Modules::new(&base, &router));
         let commands = Arc::new(Commands::new(&base, &router));

@@ -261,7 +261,7 @@ impl Reports {
             }
             // A view that cannot be read shows elsewhere.
             let safeguards = Safeguards::read(&*state.view).unwrap_or_default();
-            let kept = safeguards.kept_at(open.replica.time_ms(&state, &context.clock));
+            let kept = safeguards.kept_at(state.applied.time.0);
             let (kept_bytes, has_guard_alarm) =
                 (kept.map_or(0, |kept| kept.bytes), safeguards.alarm.is_some());
             let unconverted_rows =

@@ -184,7 +184,10 @@ fn a_webhook_keeps_its_id_across_a_rewind() {
     wait_outbox(&node, "a", &[("retrying", 1)]);
 
     std::fs::write(&shift, []).unwrap();
-    node.run(["machine", "rewind", "a"]).failed(2, &["goes back by 2 hours"]);
+    let rewind = || node.run(["machine", "rewind", "a"]);
+    WAIT.until("the step is noticed", || rewind().stderr.contains("have just jumped"));
+    WAIT.until("the step has lasted", || rewind().code == 2);
+    rewind().failed(2, &["goes back by 2 hours"]);
     node.run(["machine", "rewind", "a", "--yes"]).ok();
     // The next attempt may have begun before the rewind.
     let attempts = receiver.requests().len() + 2;

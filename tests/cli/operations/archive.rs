@@ -16,6 +16,15 @@ pub(super) fn shifted_moment(shift_s: u64) -> String {
     moment
 }
 
+/// Waits until the cluster's time has followed a step of the node's clock.
+fn wait_stepped(node: &Node) {
+    WAIT.until("the step has lasted", || {
+        let page = node.page("/metrics").1;
+        let offset = page.lines().find_map(|line| line.strip_prefix("statehouse_clock_offset_seconds "));
+        offset.unwrap().parse::<f64>().unwrap().abs() < 1.0
+    });
+}
+
 pub(super) fn moment() -> String {
     shifted_moment(0)
 }
@@ -108,6 +117,7 @@ fn a_restore_goes_by_the_wall_clock_after_it_was_corrected() {
     let _archiver = archiver(&node, &location);
 
     fs::write(&shift, [0; 3_600]).unwrap();
+    wait_stepped(&node);
     node.run(["apply", "sum", "1"]).ok();
     let ahead = shifted_moment(3_600);
     node.run(["apply", "sum", "10"]).ok();
@@ -142,10 +152,11 @@ fn a_restore_goes_on_past_entries_from_a_time_of_wrong_clocks_and_past_a_rewind(
     let running = archiver(&node, &location);
     let add = |number| node.run(["apply", "sum", number, "--idempotency-key", number]).ok().to_owned();
     fs::write(&shift, [0; 7_200]).unwrap();
+    wait_stepped(&node);
     WAIT.until("the machine follows the clock", || node.run(["doctor"]).code == 0);
     add("1");
     fs::write(&shift, []).unwrap();
-    assert!(node.run(["doctor"]).text().contains("machine rewind"));
+    WAIT.until("a rewind is advised", || node.run(["doctor"]).text().contains("machine rewind"));
     node.run(["machine", "rewind", "sum"]).failed(2, &["goes back by 2 hours", "--yes"]);
     node.run(["machine", "rewind", "sum", "--yes"]).ok();
     node.run(["doctor"]).ok();

@@ -184,7 +184,7 @@ impl Group {
         if self.leads() && self.alone() {
             if self.node.raft.commit_to_current_term() {
                 let ids = self.reads.take_all();
-                self.answer(ids, Ok(self.read_point(context.now)), context);
+                self.answer(ids, Ok(self.read_point(context.steady_now())), context);
             }
         } else if self.node.raft.leader_id != raft::INVALID_ID
             // Reads that arrive during a round wait for the next one: under load a round answers many.
@@ -206,7 +206,7 @@ impl Group {
         }
         let ids = self.reads.take_leased();
         let answered = !ids.is_empty();
-        self.answer(ids, Ok(self.read_point(context.now)), context);
+        self.answer(ids, Ok(self.read_point(context.steady_now())), context);
         answered && self.lease.is_aging(now_ms, context.config.lease_ms()) && !self.reads.round_under_way()
     }
 
@@ -218,7 +218,7 @@ impl Group {
         if self.leads() && round.leads_in == term {
             self.lease.extend(term, round.issued_ms, context.config.lease_ms());
         }
-        let time = self.time_at(index, context.now).unwrap_or(round.time);
+        let time = self.time_at(index, context.steady_now()).unwrap_or(round.time);
         let ids = round.ids();
         #[cfg(test)]
         let ids = match context.config.bug {

@@ -192,6 +192,7 @@ impl Group {
             self.unsynced.set_hard_state(crate::raft::startup_check::from_engine(changed));
         }
         self.node.mut_store().restart((index, term), time_floor);
+        self.clock.note_batch(context.steady_now());
         self.node.advance_append_async(ready);
         // Reported before it is true: if this replica campaigned meanwhile, the engine would look for entries
         // before the snapshot and panic. Still, nothing is sent before the write is synced: every message of

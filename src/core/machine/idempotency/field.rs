@@ -162,7 +162,8 @@ mod tests {
             }
             for trigger in [Trigger::Event(id), Trigger::Occurrence { previous_ms, at_ms }] {
                 let operation = carrying(trigger.to_field());
-                prop_assert!(matches!(KeyField::of(&operation), KeyField::Trigger(_, read) if read == trigger));
+                let field = KeyField::of(&operation);
+                prop_assert_eq!(field, KeyField::Trigger(field.key().text, trigger));
             }
         }
     }

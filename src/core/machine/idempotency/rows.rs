@@ -129,6 +129,16 @@ pub(crate) struct KeyQueue {
     /// plus this. From cluster version 10 on.
     #[prost(uint64, tag = "5")]
     pub rewound_ms: u64,
+    /// How far it has jumped forward, which is subtracted. From cluster version 11 on.
+    #[prost(uint64, tag = "6")]
+    pub skipped_ms: u64,
+}
+
+impl KeyQueue {
+    /// The time by which the keys age, at a log time.
+    fn key_time_ms(&self, log_ms: u64) -> u64 {
+        (log_ms + self.rewound_ms).saturating_sub(self.skipped_ms)
+    }
 }
 
 /// A command and its key, with their hashes.
@@ -198,7 +208,7 @@ impl KeyRows<'_> {
         let empty = KeyQueue { oldest_ms: self.now_ms, ..KeyQueue::default() };
         let mut queue = self.expire(EXPIRY_FACTOR * commands_left)?.unwrap_or(empty);
         queue.compact_from = queue.compact_from.or(is_compact.then_some(queue.end));
-        let used_ms = self.now_ms + queue.rewound_ms;
+        let used_ms = queue.key_time_ms(self.now_ms);
         let entry = QueueEntry { used_ms, user: user.to_owned(), ..QueueEntry::default() };
         Ok(OpenEntry { entry, queue, queued_bytes: self.bytes_of(user)?, commands_left })
     }
@@ -286,10 +296,12 @@ impl KeyRows<'_> {
         Ok(left)
     }
 
-    /// Lets all keys keep their age while the machine's time goes back.
-    pub fn rewind(&mut self, by_ms: u64) -> Result<(), Fault> {
-        if let Some(queue) = self.read::<KeyQueue>(QUEUE_KEY)? {
-            self.write(QUEUE_KEY.to_vec(), Some(KeyQueue { rewound_ms: queue.rewound_ms + by_ms, ..queue }));
+    /// Lets all keys keep their age while the machine's time jumps.
+    pub fn shift(&mut self, by_ms: i64) -> Result<(), Fault> {
+        if let Some(mut queue) = self.read::<KeyQueue>(QUEUE_KEY)? {
+            let jumped_ms = if by_ms < 0 { &mut queue.rewound_ms } else { &mut queue.skipped_ms };
+            *jumped_ms += by_ms.unsigned_abs();
+            self.write(QUEUE_KEY.to_vec(), Some(queue));
         }
         Ok(())
     }
@@ -313,7 +325,7 @@ impl KeyRows<'_> {
     }
 
     fn has_expired(&self, used_ms: u64, queue: &KeyQueue) -> bool {
-        used_ms.saturating_add(self.ttl_ms) <= self.now_ms + queue.rewound_ms
+        used_ms.saturating_add(self.ttl_ms) <= queue.key_time_ms(self.now_ms)
     }
 
     pub(super) fn read<M: Message + Default>(&self, key: &[u8]) -> Result<Option<M>, Fault> {
@@ -340,7 +352,7 @@ pub(crate) fn is_same_use(one: &[u8], other: &[u8]) -> Result<bool, Fault> {
 /// A time before which no key was first used; `None` if there are no keys.
 pub(super) fn oldest_ms(view: &dyn View) -> Result<Option<u64>, Fault> {
     let queue = view.get(Table::Leases, QUEUE_KEY)?.map(|row| decode::<KeyQueue>(&*row)).transpose()?;
-    Ok(queue.map(|queue| queue.oldest_ms.saturating_sub(queue.rewound_ms)))
+    Ok(queue.map(|queue| (queue.oldest_ms + queue.skipped_ms).saturating_sub(queue.rewound_ms)))
 }
 
 /// The record of a key, even if it has expired.

@@ -3,6 +3,7 @@
 //! The scripts are in `tests/scripts/`. `UPDATE=1 cargo test --workspace --lib machine::tests` rewrites their
 //! expected output: review the difference before you commit it.
 
+mod aging;
 mod idempotency;
 mod leases;
 mod outbox;

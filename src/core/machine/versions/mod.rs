@@ -2,7 +2,7 @@
 //!
 //! The rows are in `Table::Leases`, which snapshots of resident machines include. A machine that was never
 //! upgraded under cluster version 8 or later has none. No rollback changes a row that begins with `V`, so
-//! `random` and `isolation` use that prefix too.
+//! `random`, `isolation` and `aging` use that prefix too.
 //!
 //! | row | meaning |
 //! | --- | --- |

@@ -46,6 +46,10 @@ pub struct KeptState {
     /// The prefixes of index entries in the state that its module does not know.
     #[prost(bytes = "vec", repeated, tag = "11")]
     pub foreign_entries: Vec<Vec<u8>>,
+    /// How far the machine's time has jumped since. The state's rows lack these jumps. From cluster version
+    /// 11 on.
+    #[prost(sint64, tag = "12")]
+    pub shift_ms: i64,
 }
 
 /// Counts the crashes after an upgrade.
@@ -97,6 +101,10 @@ pub(super) struct Restoration {
     pub next: Vec<u8>,
     #[prost(bool, tag = "3")]
     pub is_kv: bool,
+    /// The index at which the last row was restored, if the rows must still be rewound. From cluster version
+    /// 11 on.
+    #[prost(uint64, optional, tag = "4")]
+    pub restored_at: Option<u64>,
 }
 
 /// All that protects a machine after its last upgrade.
@@ -234,20 +242,28 @@ impl Safeguards {
         }
     }
 
-    /// Follows the machine's time back.
-    pub(in crate::machine) fn rewind(&mut self, step: &ClockStep) {
-        self.expire(step.from_ms);
+    /// Drops all that is over at `now_ms`, and the work that is simply done again after a rewind.
+    pub(in crate::machine) fn prepare_rewind(&mut self, now_ms: u64) {
+        self.expire(now_ms);
         self.tripwire = None;
         self.abandon_build_if(|_| true);
+    }
+
+    /// Lets the kept state and the guard keep their remaining time while the machine's time jumps.
+    pub(in crate::machine) fn shift(&mut self, step: &ClockStep) {
+        let restored = self.restoration.as_mut().map(|restoration| &mut restoration.kept);
+        for kept in self.kept.iter_mut().chain(restored) {
+            kept.until_ms = step.shift(kept.until_ms);
+            kept.shift_ms = kept.shift_ms.saturating_add(step.by_ms());
+        }
         self.guard = self.guard.map(|guard| Guard { until_ms: step.shift(guard.until_ms), ..guard });
         if let Some(alarm) = &mut self.alarm {
             alarm.retry_until_ms = alarm.retry_until_ms.map(|until_ms| step.shift(until_ms));
         }
-        self.discard_state();
     }
 
     /// Gives up the kept state. Later steps delete its rows.
-    pub(super) fn discard_state(&mut self) {
+    pub(in crate::machine) fn discard_state(&mut self) {
         if let Some(kept) = self.kept.take() {
             self.discarded = kept.generation;
             self.delete_from.get_or_insert_default();

@@ -12,10 +12,12 @@ use super::tripwire::{CheckedUpgrade, Tripwire};
 use super::undo;
 use crate::error::Fault;
 use crate::id::{ClusterVersion, Digest};
+use crate::machine::aging::TimeGap;
 use crate::machine::apply::{Abort, BatchRun, done};
 use crate::machine::batch::{Act, Operation};
 use crate::machine::clock_step::ClockStep;
 use crate::machine::erasure::ErasureStep;
+use crate::machine::lease;
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::random::SeededCreate;
 use crate::machine::view::View;
@@ -24,7 +26,7 @@ use crate::machine::view::View;
 #[derive(Clone, PartialEq, Eq, Message)]
 #[non_exhaustive]
 pub struct VersionStep {
-    #[prost(oneof = "VersionAct", tags = "1, 2, 3, 4, 5, 6, 12, 13, 14, 15, 16, 17, 18, 19")]
+    #[prost(oneof = "VersionAct", tags = "1, 2, 3, 4, 5, 6, 12, 13, 14, 15, 16, 17, 18, 19, 20")]
     #[doc(hidden)]
     pub step: Option<VersionAct>,
 }
@@ -74,6 +76,10 @@ pub enum VersionAct {
     /// Removes a bounded part of the host's data of an end user. From cluster version 10 on.
     #[prost(message, tag = "19")]
     Erase(Box<ErasureStep>),
+    /// Precedes the first batch of a term that begins later than its leader can account for. It is always
+    /// alone in its batch. From cluster version 11 on.
+    #[prost(message, tag = "20")]
+    Gap(TimeGap),
 }
 
 /// The parameters of [`VersionAct::Rollback`]. The outcome is `Invalid` if they no longer fit the machine.
@@ -198,6 +204,8 @@ impl BatchRun<'_> {
             Some(VersionAct::Tripwire(tripwire)) => return Ok(self.set_tripwire(tripwire)),
             Some(VersionAct::Upgrade(checked)) => return self.upgrade_checked(module, checked),
             Some(VersionAct::StepClock(step)) => return Ok(self.step_clock(step)?),
+            // It has taken effect at the start of the batch.
+            Some(VersionAct::Gap(_)) => {}
             Some(VersionAct::BeginBuild(build)) => return Ok(self.begin_build(build)),
             Some(VersionAct::Build(step)) => return Ok(self.continue_build(step)?),
             Some(VersionAct::AbandonBuild(id)) => self.safeguards.abandon_build_if(|build| build.id == *id),
@@ -246,18 +254,38 @@ impl BatchRun<'_> {
         let Some(kept) = self.safeguards.kept.take_if(|_| rollback.with_state) else { return Ok(done()) };
         let answer = kept.encode_to_vec().into();
         self.safeguards.indexes.get_or_insert_default().discard(&kept.foreign_entries);
-        self.safeguards.restoration = Some(Restoration { kept, next: Vec::new(), is_kv: rollback.is_kv });
+        self.safeguards.restoration =
+            Some(Restoration { kept, is_kv: rollback.is_kv, ..Restoration::default() });
         Ok(Outcome::Ok(answer))
     }
 
     /// Restores the next rows. After the last, the machine forks as after the restore of a backup.
     fn restore_rows(&mut self, restoration: Restoration) -> Result<(), Abort> {
         let version = self.version;
-        let (overlay, leases) = self.host_rows();
-        if let Some(next) = undo::restore(overlay, &restoration.kept, &restoration.next, version)? {
-            self.safeguards.restoration = Some(Restoration { next, ..restoration });
-            return Ok(());
+        let shift_ms = restoration.kept.shift_ms;
+        if restoration.restored_at.is_none() {
+            let next = undo::restore(self.host_rows().0, &restoration.kept, &restoration.next, version)?;
+            if let Some(next) = next {
+                self.safeguards.restoration = Some(Restoration { next, ..restoration });
+                return Ok(());
+            }
         }
+        if shift_ms < 0 {
+            // The state is from the future. A rewind reads only the rows that earlier batches have written.
+            if restoration.restored_at.is_none_or(|index| index == self.index.0) {
+                self.safeguards.restoration =
+                    Some(Restoration { restored_at: Some(self.index.0), ..restoration });
+                return Ok(());
+            }
+            let from_ms = self.time_ms.saturating_add(shift_ms.unsigned_abs());
+            let step = ClockStep { from_ms, to_ms: self.time_ms, may_rewind: true };
+            lease::shift_all(self.host_rows().0, |time_ms| step.shift(time_ms))?;
+            self.rewind_outbox(&step)?;
+        }
+        if shift_ms != 0 {
+            self.shift_deduplication(shift_ms)?;
+        }
+        let (_, leases) = self.host_rows();
         (leases.live, leases.sessions) = (restoration.kept.leases, restoration.kept.sessions);
         self.safeguards.discarded = restoration.kept.generation;
         self.resume_replaced_state()?;

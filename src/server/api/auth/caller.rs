@@ -88,7 +88,7 @@ impl Caller {
         if oidc::is_foreign(token) && (token.contains('.') || node.has_issuers()) {
             return Caller::end_user(node, token);
         }
-        let now_ms = node.cluster_clock().wall_ms();
+        let now_ms = node.cluster_clock().token_ms();
         let checked = node.rules().check_token_with_expiry(token, now_ms, node.cluster());
         let (identity, expires_ms) = checked.map_err(Refusal::Invalid)?;
         Ok(Caller::User { identity, expires_ms: Some(expires_ms) })
@@ -159,7 +159,7 @@ impl Caller {
             Caller::Anonymous => Err(Refusal::Anonymous),
             Caller::User { identity, expires_ms } => {
                 if let Some(expires_ms) = *expires_ms {
-                    let now_ms = node.cluster_clock().wall_ms();
+                    let now_ms = node.cluster_clock().token_ms();
                     identity.check_expiry(expires_ms, now_ms).map_err(Refusal::Invalid)?;
                 }
                 let has_token = identity.token_revision.is_some();

@@ -40,7 +40,7 @@ impl RightsChanges {
     fn poll_expiry(&mut self, context: &mut Context<'_>) -> bool {
         let Some(expires_ms) = self.expires_ms else { return false };
         while self.expiry.as_mut().is_none_or(|timer| timer.as_mut().poll(context).is_ready()) {
-            let left = Duration::from_millis(expires_ms.saturating_sub(self.clock.wall_ms()));
+            let left = Duration::from_millis(expires_ms.saturating_sub(self.clock.token_ms()));
             if left.is_zero() {
                 // Streams go on while users are disabled. Enabling them is a change of the rules.
                 self.expiry = Some(Box::pin(tokio::time::sleep(EXPIRY_CHECK_INTERVAL)));

@@ -38,7 +38,7 @@ pub fn issue_token(node: &Node, rules: &Rules, user: &str, ttl: Duration) -> Res
     if !rules.users.contains_key(user) {
         return Err(Error::NotFound(format!("there is no user {user:?}")));
     }
-    let expires_at_ms = node.cluster_clock().wall_ms() + ttl.as_millis() as u64;
+    let expires_at_ms = node.cluster_clock().token_ms() + ttl.as_millis() as u64;
     let token = rules.issue_token(user, expires_at_ms, node.cluster()).map_err(Error::FailedPrecondition)?;
     Ok(v1::Token { token, expires_at_ms })
 }

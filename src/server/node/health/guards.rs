@@ -70,7 +70,7 @@ impl Health {
         }
         let state = open.replica.read_state();
         let safeguards = Safeguards::read(&*state.view).ok()?;
-        let has_kept_state = safeguards.kept_at(open.replica.time_ms(&state, &self.context.clock)).is_some();
+        let has_kept_state = safeguards.kept_at(state.applied.time.0).is_some();
         let has_versions = progress_row(&*state.view).ok()?.is_some();
         let machine = UpgradedMachine { name, has_kept_state, has_versions };
         let alarm = safeguards.alarm.as_ref().map(|alarm| machine.alarm(alarm));

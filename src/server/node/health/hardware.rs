@@ -8,7 +8,7 @@ use super::{Health, Problem, listed};
 use crate::error::{Error, REPAIR};
 use crate::id::GroupId;
 use crate::messages::HealthCheck;
-use crate::node::cluster_clock::MACHINE_OFFSET_MS_MAX;
+use crate::node::cluster_clock::{MACHINE_OFFSET_MS_MAX, STEP_HOLD_MS};
 use crate::node::replica::damage::RESTORE;
 use crate::node::vitals::{LONG_SYNCS_MIN, SLOW_SYNC_MS, STALLED_MS};
 use crate::storage::log::DiskSpeed;
@@ -108,6 +108,18 @@ impl Health {
 
     /// Compares the machines that this node leads with the cluster's time.
     pub fn time_problems(&self) -> Vec<HealthCheck> {
+        let clock = &self.context.cluster_clock;
+        if let Some(step_ms) = clock.pending_step_ms() {
+            let problem = format!(
+                "most clocks have just jumped {} by {}: if that is wrong, correct them. The cluster's time \
+                 follows once the jump has lasted {} s",
+                if step_ms > 0 { "forward" } else { "back" },
+                HumanDuration(Duration::from_millis(step_ms.unsigned_abs())),
+                STEP_HOLD_MS / 1_000
+            );
+            let fails = step_ms.unsigned_abs() > WRONG_TIME_MS;
+            return vec![HealthCheck { name: "machine_time".into(), problem, fails }];
+        }
         let machines = self.registry.all();
         let offsets = machines.iter().filter_map(|machine| {
             let replica = machine.replica().filter(|it| it.is_leader() && it.halted().is_none())?;
@@ -115,6 +127,8 @@ impl Health {
         });
         let wrong = offsets.filter(|(_, ahead_ms)| ahead_ms.unsigned_abs() > MACHINE_OFFSET_MS_MAX);
         let (ahead, behind): (Vec<_>, Vec<_>) = wrong.partition(|(_, ahead_ms)| *ahead_ms > 0);
+        let (ahead, tied): (Vec<_>, Vec<_>) =
+            ahead.into_iter().partition(|(_, ahead_ms)| clock.is_surely_ahead(*ahead_ms));
         let check = |machines: Vec<(&String, i64)>, rest: &str| {
             let most_ms = machines.iter().map(|(_, ahead_ms)| ahead_ms.unsigned_abs()).max()?;
             let names = listed(machines.into_iter().map(|(name, _)| name.clone()).collect())?;
@@ -126,6 +140,11 @@ impl Health {
             check(ahead, "ahead of most clocks: if those are right, run `statehouse machine rewind --all`");
         let behind =
             check(behind, "behind most clocks: it follows in seconds once all nodes run this release");
-        ahead.into_iter().chain(behind).collect()
+        let tied = check(
+            tied,
+            "ahead of some clocks, but no majority confirms that: start all nodes, and run NTP on them",
+        );
+        let tied = tied.map(|check| HealthCheck { fails: false, ..check });
+        ahead.into_iter().chain(behind).chain(tied).collect()
     }
 }

@@ -144,7 +144,7 @@ impl Issuers {
             return Ok(user);
         }
         let token = UnverifiedToken::parse(token)?;
-        let user = Arc::new(token.verify(self.issuer_of(&token)?, self.clock.wall_ms())?);
+        let user = Arc::new(token.verify(self.issuer_of(&token)?, self.clock.token_ms())?);
         self.verified.lock().insert(hash, user.clone());
         Ok(user)
     }
@@ -153,7 +153,7 @@ impl Issuers {
     pub fn check(&self, user: &EndUser) -> Result<Arc<Issuer>, String> {
         let name = &user.issuer.name;
         let present = self.catalog.issuer(name).ok_or_else(|| format!("the issuer {name:?} was removed"))?;
-        user.check(&present, self.clock.wall_ms())?;
+        user.check(&present, self.clock.token_ms())?;
         user.check_choice(self.catalog.load().issuers.values())?;
         Ok(present)
     }

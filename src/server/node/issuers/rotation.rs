@@ -104,7 +104,7 @@ impl Issuers {
         }
         let token = UnverifiedToken::parse(text).ok()?;
         let issuer = self.issuer_of(&token).ok()?;
-        if issuer.has_fixed_keys || !token.lacks_key(&issuer, self.clock.wall_ms()) {
+        if issuer.has_fixed_keys || !token.lacks_key(&issuer, self.clock.token_ms()) {
             return None;
         }
         // One forged token must not stop the search for a new key with a known id.

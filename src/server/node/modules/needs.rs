@@ -121,7 +121,8 @@ impl Modules {
         let (group, state) = (open.replica.group, open.replica.read_state());
         needs.add(state.applied.module, || format!("the machine {name:?} runs it"));
         let safeguards = Safeguards::read(&*state.view)?;
-        if let Some(kept) = safeguards.kept_at(open.replica.time_ms(&state, &self.context.clock)) {
+        // Only a batch ends the state's time. The clock may have jumped since the last one.
+        if let Some(kept) = safeguards.kept_at(state.applied.time.0) {
             needs.add(digest_of(&kept.module).ok(), || {
                 format!("the machine {name:?} keeps its state from before the last upgrade, which needs it")
             });

@@ -8,15 +8,21 @@ use super::context::NodeContext;
 use super::halt_record::HaltRecord;
 use super::raft_loop::RaftRequest;
 use super::{ReadState, Replica, recovery};
-use crate::entry::{GroupLog, Membership};
+use crate::entry::{EntryKind, GroupLog, Membership};
 use crate::error::Error;
-use crate::id::{GroupId, Index, NodeId, ReplicaId, Term};
-use crate::machine::batch::AppliedState;
+use crate::id::{GroupId, Index, LogTime, NodeId, ReplicaId, Term};
+use crate::machine::batch::{AppliedState, Batch};
 use crate::raft::{GroupStart, Input};
 use crate::storage::snapshot::Snapshots;
 use crate::storage::state::{self, StateDb};
 use crate::time;
 use crate::watch::{Bounds, Hub};
+
+/// The timestamp of the last batch that a log has in memory. A damaged batch is reported when it is applied.
+fn last_stamp(log: &GroupLog) -> LogTime {
+    let last = log.entries.iter().rfind(|entry| entry.kind == EntryKind::Batch && !entry.data.is_empty());
+    LogTime(last.and_then(|entry| Batch::read(entry.data.clone()).ok()).map_or(0, |batch| batch.time_ms))
+}
 
 /// Contents of the databases at startup, of groups that are not open yet.
 #[derive(Default)]
@@ -41,6 +47,12 @@ impl StartupState {
         let mut found = StartupState { logs, heads: opened.heads, broken: BTreeMap::new(), halted };
         recovery::finish(state, snapshots, &opened.interrupted, &mut found)?;
         Ok(found)
+    }
+
+    /// The latest timestamp of all these groups.
+    pub(in crate::node) fn last_time(&self) -> LogTime {
+        let applied = self.heads.values().map(|head| head.time);
+        self.logs.values().map(last_stamp).chain(applied).max().unwrap_or_default()
     }
 
     /// Groups that have data here but are not in `known`.
@@ -97,17 +109,19 @@ pub fn open_replica(
 ) -> Arc<Replica> {
     let ReplicaStart { group, machine, replica: id, founders, nodes } = start;
     let (mut log, applied_state) = found.take(group);
+    context.cluster_clock.note_logged(last_stamp(&log).max(applied_state.time));
     let note = found.halted.remove(&group);
     if log.membership.1.voters.is_empty() {
         // A new replica starts with the group's first membership, and learns of the changes from the log.
         log.membership = (Index(0), Membership { voters: founders, ..Membership::default() });
     }
+    let opened_ms = context.clock.now().monotonic_ms;
     let read_state = ReadState {
         applied: applied_state,
         term: Term(0),
         is_term_empty: false,
         view: context.state.snapshot_view(group),
-        at_ms: context.clock.now().monotonic_ms,
+        at_ms: opened_ms,
     };
     let applier = Applier::new(
         group,
@@ -120,6 +134,7 @@ pub fn open_replica(
     .named(machine);
     let hub = Hub::new(applied_state.revision, context.watch_budget.clone(), Bounds::default(), time::seed());
     let replica = Arc::new(Replica::new(group, applier, read_state, Arc::new(hub)));
+    replica.time.follow(context.cluster_clock.steady.clone(), applied_state.time, opened_ms);
     let mut requests = vec![RaftRequest::Attach(replica.clone())];
     let start = GroupStart {
         group,

@@ -436,7 +436,9 @@ impl RaftLoop {
             let mut requests = std::mem::take(&mut self.requests);
             requests.drain(..).for_each(|order| self.take(order));
             self.requests = requests;
-            self.multi_raft.handle(self.context.cluster_clock.now(), self.inputs.drain(..), &mut self.out);
+            let now = self.context.cluster_clock.now();
+            self.multi_raft.set_drift(self.context.cluster_clock.steady.drift_ms(now.monotonic_ms));
+            self.multi_raft.handle(now, self.inputs.drain(..), &mut self.out);
             self.dispatch(shortcut)?;
             self.answer_questions();
             self.schedule_deadline();

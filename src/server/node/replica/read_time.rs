@@ -7,9 +7,12 @@
 //!
 //! A step of the machine's time resets this state.
 
-use parking_lot::Mutex;
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::id::{Index, LogTime};
+use crate::node::cluster_clock::SteadyClock;
 
 /// The time that queries of one machine see on this node. `now_ms` is the monotonic time.
 #[derive(Debug, Default)]
@@ -17,6 +20,8 @@ pub struct ReadClock(Mutex<Readings>);
 
 #[derive(Debug, Default)]
 struct Readings {
+    /// Corrects the monotonic clock, as it does for the log's clock.
+    steady: Option<Arc<SteadyClock>>,
     /// The latest time that a query saw.
     latest_ms: u64,
     /// How far the log's clock is ahead of the monotonic clock, by the last batch or a leader's reading.
@@ -34,21 +39,35 @@ impl Readings {
 }
 
 impl ReadClock {
+    /// Begins to count on from `stamp` by the corrected clock. Must precede the first read.
+    pub fn follow(&self, steady: Arc<SteadyClock>, stamp: LogTime, now_ms: u64) {
+        self.0.lock().steady = Some(steady);
+        self.note_stamp(stamp, now_ms);
+    }
+
+    /// The readings, and the corrected monotonic time.
+    fn lock_at(&self, now_ms: u64) -> (MutexGuard<'_, Readings>, u64) {
+        let readings = self.0.lock();
+        let now_ms = readings.steady.as_ref().map_or(now_ms, |steady| steady.read(now_ms));
+        (readings, now_ms)
+    }
+
     /// Sets the time of the log's clock if this replica leads, or `None` if it does not.
     pub fn set_leading(&self, time: Option<LogTime>, now_ms: u64) {
-        let mut readings = self.0.lock();
+        let (mut readings, now_ms) = self.lock_at(now_ms);
         readings.estimated_ms = readings.estimated_ms.max(readings.leading_ms);
         readings.leading_ms = time.map_or(0, |time| time.0.saturating_sub(now_ms));
     }
 
     /// Records a new timestamp of the state.
     pub fn note_stamp(&self, stamp: LogTime, now_ms: u64) {
-        self.0.lock().estimated_ms = stamp.0.saturating_sub(now_ms);
+        let (mut readings, now_ms) = self.lock_at(now_ms);
+        readings.estimated_ms = stamp.0.saturating_sub(now_ms);
     }
 
     /// Records the leader's time for a read at `index`, which is applied here.
     pub fn note_reading(&self, index: Index, time: LogTime, now_ms: u64) {
-        let mut readings = self.0.lock();
+        let (mut readings, now_ms) = self.lock_at(now_ms);
         if index >= readings.last_step.0 {
             readings.estimated_ms = readings.estimated_ms.max(time.0.saturating_sub(now_ms));
             readings.latest_ms = readings.latest_ms.max(time.0);
@@ -61,16 +80,17 @@ impl ReadClock {
     /// Records a step at `index`, before its state is published. It `is_own` if this replica made it in its
     /// present term.
     pub fn note_step(&self, index: Index, stamp: LogTime, is_own: bool, now_ms: u64) {
-        let mut readings = self.0.lock();
+        let (mut readings, now_ms) = self.lock_at(now_ms);
         let estimated_ms = stamp.0.saturating_sub(now_ms);
         let leading_ms = if is_own { estimated_ms } else { readings.leading_ms };
+        let last_step = (index, readings.time_ms(now_ms));
         *readings =
-            Readings { latest_ms: 0, estimated_ms, leading_ms, last_step: (index, readings.time_ms(now_ms)) };
+            Readings { steady: readings.steady.take(), latest_ms: 0, estimated_ms, leading_ms, last_step };
     }
 
     /// The time for a query of the state at `index`, whose last batch has the timestamp `stamp`.
     pub fn read(&self, index: Index, stamp: LogTime, now_ms: u64) -> u64 {
-        let mut readings = self.0.lock();
+        let (mut readings, now_ms) = self.lock_at(now_ms);
         if index < readings.last_step.0 {
             return readings.last_step.1.max(stamp.0);
         }

@@ -14,7 +14,7 @@ use crate::machine::outcome::Outcome;
 use crate::machine::versions::Safeguards;
 use crate::messages::Consistency;
 use crate::node::background;
-use crate::node::cluster_clock::{MACHINE_OFFSET_MS_MAX, offset_ms};
+use crate::node::cluster_clock::{MACHINE_OFFSET_MS_MAX, STEP_HOLD_MS, offset_ms};
 use crate::node::replica::Replica;
 use crate::node::requester::Requester;
 use crate::node::rpc::{RewindEffects, RpcMethod, RpcResult};
@@ -57,7 +57,8 @@ impl Supervision {
         if ahead_ms >= -BEHIND_MS_MAX && !rewinds || replica.halted().is_some() {
             return true;
         }
-        if replica.read_state().applied.is_rolling_back {
+        let is_tied = rewinds && !self.context.cluster_clock.is_surely_ahead(ahead_ms);
+        if is_tied || replica.read_state().applied.is_rolling_back {
             return false;
         }
         tracing::info!(%group, ahead_ms, "a machine follows the cluster's time, which has jumped");
@@ -81,6 +82,13 @@ impl Supervision {
     ) -> Result<RewindEffects, Error> {
         let machine = self.router.find_ready(name).await?;
         self.catalog.check_version(ClusterVersion::AGREED_TIME, "rewinds").await?;
+        if self.context.cluster_clock.pending_step_ms().is_some() {
+            return Err(Error::FailedPrecondition(format!(
+                "most clocks have just jumped, and the cluster's time follows once that has lasted {} s: try \
+                 again then",
+                STEP_HOLD_MS / 1_000
+            )));
+        }
         let group = machine.record.group();
         let preview = match machine.is_read_elsewhere() {
             false => self.preview_rewind_here(group).await?,
@@ -98,7 +106,7 @@ impl Supervision {
         }
     }
 
-    /// Describes a rewind by this node's replica.
+    /// Describes a rewind by this node's replica. While the clocks disagree, no machine needs one.
     pub async fn preview_rewind_here(&self, group: GroupId) -> Result<RpcResult, Error> {
         let replica = self.registry.replica_of(group).filter(|replica| replica.halted().is_none());
         let replica = replica.ok_or(Error::NotLeader { leader: None })?;
@@ -107,10 +115,12 @@ impl Supervision {
         if state.applied.is_rolling_back {
             return Err(crate::machine::versions::rolling_back());
         }
-        let ahead_ms = u64::try_from(replica.ahead_ms(&self.context)).unwrap_or(0);
-        if ahead_ms <= MACHINE_OFFSET_MS_MAX {
+        let ahead_ms = replica.ahead_ms(&self.context);
+        if !self.context.cluster_clock.is_surely_ahead(ahead_ms) {
             return Ok(RpcResult::Rewind(RewindEffects { cluster_time_ms, ..Default::default() }));
         }
+        let ahead_ms = ahead_ms.unsigned_abs();
+        let keeps_state = self.catalog.load().version() >= ClusterVersion::ELAPSED_TIME;
         let count = move || {
             let (moved_timers, kept_timers) = clock_step::count_timers(&*state.view, cluster_time_ms)?;
             Ok(RpcResult::Rewind(RewindEffects {
@@ -119,9 +129,8 @@ impl Supervision {
                 moved_timers,
                 kept_timers,
                 leases: state.applied.leases.live,
-                drops_kept_state: Safeguards::read(&*state.view)?
-                    .kept_at(cluster_time_ms + ahead_ms)
-                    .is_some(),
+                drops_kept_state: !keeps_state
+                    && Safeguards::read(&*state.view)?.kept_at(cluster_time_ms + ahead_ms).is_some(),
             }))
         };
         background::blocking("counting timers", count).await?

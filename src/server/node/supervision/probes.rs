@@ -10,7 +10,7 @@ use crate::catalog::Catalog;
 use crate::error::Error;
 use crate::id::{ClusterVersion, GroupId, NodeId, ReplicaId};
 use crate::net::PeerCounters;
-use crate::node::cluster_clock::offset_ms;
+use crate::node::cluster_clock::{ClockRound, offset_ms};
 use crate::node::rpc::{NodeVitals, RpcMethod, RpcResult};
 use crate::node::vitals::Probe;
 
@@ -82,8 +82,8 @@ impl Supervision {
         let probes =
             join_all(peers.iter().map(|peer| async { (peer.node, self.probe(peer, sent_ms).await) })).await;
         let own_ms = offset_ms(context.clock.now());
-        let (mut offsets_ms, mut relayed_ms) =
-            (Vec::from_iter(voters.contains(&self.id).then_some(own_ms)), None);
+        let clocks_ms = Vec::from_iter(voters.contains(&self.id).then_some(own_ms));
+        let mut round = ClockRound { voters: voters.len(), clocks_ms, relayed_ms: Vec::new() };
         for (node, probe) in &probes {
             let Probe::Answered(vitals, took_ms) = probe else { continue };
             // The other node read its clock at some time between the request and the response.
@@ -92,13 +92,12 @@ impl Supervision {
                 (time_ms > 0).then(|| own_ms.clamp(latest_ms - *took_ms as i64, latest_ms))
             };
             // A node of an earlier release does not tell its time, and does not dispute this one's.
-            offsets_ms.extend(voters.contains(node).then(|| offset(vitals.wall_ms).unwrap_or(own_ms)));
-            relayed_ms = relayed_ms.or(offset(vitals.cluster_ms));
+            let votes = voters.contains(node);
+            round.clocks_ms.extend(votes.then(|| offset(vitals.wall_ms).unwrap_or(own_ms)));
+            round.relayed_ms.extend(offset(vitals.cluster_ms).map(|offset_ms| (offset_ms, votes)));
         }
-        match voters[..] {
-            [] => {}
-            [only] if only == self.id => context.cluster_clock.set_alone(),
-            _ => context.cluster_clock.update(offsets_ms, voters.len(), relayed_ms),
+        if !voters.is_empty() {
+            context.cluster_clock.update(round);
         }
         context.vitals.record(probes);
     }

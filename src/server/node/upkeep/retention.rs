@@ -4,6 +4,7 @@
 //! Must cost nothing for idle machines: such a machine is checked again only when its oldest events expire.
 
 use std::collections::HashMap;
+use std::ops::Range;
 
 use crate::error::Fault;
 use crate::id::{GroupId, Revision};
@@ -26,8 +27,8 @@ struct RetentionCheck {
     /// The last revision, the first one that is kept, and the settings. Together with the time, they decide
     /// how much of the history is kept.
     at: (Revision, Revision, Settings),
-    /// Until this time, an unchanged machine has nothing to trim.
-    until_ms: u64,
+    /// At these times, an unchanged machine has nothing to trim. Only a rewind leads to an earlier one.
+    quiet_ms: Range<u64>,
 }
 
 impl Retention {
@@ -47,19 +48,25 @@ impl Retention {
         }
         let (applied_state, now_ms) = (&read_state.applied, replica.time_ms(&read_state, &context.clock));
         let at = (applied_state.revision, applied_state.history_first, applied_state.settings);
-        if self.looked.get(&group).is_some_and(|last| last.at == at && now_ms < last.until_ms) {
+        if self.looked.get(&group).is_some_and(|last| last.at == at && last.quiet_ms.contains(&now_ms)) {
             return Ok(());
         }
         let until_ms = match retention::look(&*read_state.view, applied_state, now_ms)? {
             Found::Within { until_ms } => until_ms,
-            Found::Cut(first) => {
+            Found::Cut(_) => {
+                // The clock may have jumped since the last batch, and only the next one records that. So the
+                // cut goes by the time in the log. If that gives none, an empty trim advances it.
+                let first = match retention::look(&*read_state.view, applied_state, applied_state.time.0)? {
+                    Found::Cut(first) => first,
+                    Found::Within { .. } => applied_state.history_first,
+                };
                 let operation = Act::Trim(first.0).into();
                 context.raft_loop.send(RaftRequest::Propose { group, operation, waiter: None });
                 // Check again in every round, until the cut is applied.
                 0
             }
         };
-        self.looked.insert(group, RetentionCheck { at, until_ms });
+        self.looked.insert(group, RetentionCheck { at, quiet_ms: now_ms..until_ms });
         Ok(())
     }
 }

@@ -150,6 +150,7 @@ impl Oracle {
                     | VersionAct::Create(_)
                     | VersionAct::CrashedQueries(_)
                     | VersionAct::StepClock(_)
+                    | VersionAct::Gap(_)
                     | VersionAct::BeginBuild(_)
                     | VersionAct::Build(_)
                     | VersionAct::AbandonBuild(_)

@@ -46,7 +46,8 @@ impl Reading<'_> {
         if query.with_history {
             answer.history = self.entries(history, &answer.status.module);
         }
-        if let (Some(keys_max), Some(kept)) = (query.keys_max, safeguards.kept_at(self.now_ms)) {
+        if let (Some(keys_max), Some(kept)) = (query.keys_max, safeguards.kept_at(self.state.applied.time.0))
+        {
             let prefix = if self.is_kv { KV_PREFIX } else { &[] };
             answer.lost_keys = Some(lost_keys(view, kept, prefix, keys_max as usize)?);
         }
@@ -60,7 +61,7 @@ impl Reading<'_> {
         safeguards: &Safeguards,
     ) -> Result<Option<LocalEffects>, Fault> {
         let (view, name) = (&*self.state.view, &self.record.name);
-        let (counts, after) = match (step, safeguards.kept_at(self.now_ms)) {
+        let (counts, after) = match (step, safeguards.kept_at(self.state.applied.time.0)) {
             _ if safeguards.is_rolling_back() => return Ok(None),
             (EffectsOf::Nothing, _) | (EffectsOf::NextRollback, None) => return Ok(None),
             (EffectsOf::NextRollback, Some(kept)) => {
@@ -81,14 +82,16 @@ impl Reading<'_> {
             module: applied.module.map(|module| module.to_string()).unwrap_or_default(),
             previous_module: history.previous().map(|module| module.to_string()).unwrap_or_default(),
             last_index: history.last_index(),
-            kept_state: safeguards.kept_at(self.now_ms).map(|kept| construct!(KeptStateStatus {
-                index: kept.index,
-                time_ms: kept.time_ms,
-                until_ms: kept.until_ms,
-                module: hex::encode(&kept.module),
-                commands: kept.commands,
-                bytes: kept.bytes,
-            })),
+            kept_state: safeguards.kept_at(self.state.applied.time.0).map(|kept| construct!(
+                KeptStateStatus {
+                    index: kept.index,
+                    time_ms: kept.time_ms,
+                    until_ms: kept.until_ms,
+                    module: hex::encode(&kept.module),
+                    commands: kept.commands,
+                    bytes: kept.bytes,
+                }
+            )),
             guard: safeguards.guard_at(self.now_ms).map(|guard| construct!(GuardStatus {
                 until_ms: guard.until_ms,
                 crashes: guard.crashes,
