@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
@@ -19,8 +20,8 @@ use crate::address::{self, host_and_port};
 use crate::api::{self, Server};
 use crate::client::Client;
 use crate::config::{self, ConfigFile, EtcdListen, Listen};
-use crate::node::Node;
 use crate::node::config::NodeConfig;
+use crate::time::Clock;
 use crate::toolchain::terminal::text;
 
 /// Run a node
@@ -175,16 +176,13 @@ impl Serve {
         }
         let name = file.etcd_machine.as_deref().unwrap_or(config::ETCD_MACHINE);
         let first_machine = file.first_machine.unwrap_or(true).then_some(name);
-        let salvages = Node::needs_salvage(&data_dir);
-        let heal = |error: &anyhow::Error| restart::if_damaged(error, &data_dir);
         let daemon = match lifecycle::start(node, server, &listen, file.limits, first_machine).await {
             Err(why) if why.is::<StoppedEarly>() => {
                 tracing::info!("stopped: {why}");
                 return Ok(ExitCode::SUCCESS);
             }
-            // A start that has failed to salvage would fail again.
-            started if salvages => started?,
-            started => started.inspect_err(heal)?,
+            Err(why) => return restart::if_healable(why, Duration::ZERO).await,
+            Ok(daemon) => daemon,
         };
         if let Some(path) =
             self.rescue_token.as_ref().filter(|path| !restart::has_restarted() || !path.exists())
@@ -196,7 +194,11 @@ impl Serve {
         }
         lifecycle::notify_supervisor(sd_notify::NotifyState::Ready);
         announce(&daemon, public, global.json)?;
-        daemon.until_end().await.inspect_err(heal)
+        let clock = Clock::start();
+        match daemon.until_end().await {
+            Err(why) => restart::if_healable(why, Duration::from_nanos(clock.elapsed_ns())).await,
+            ended => ended,
+        }
     }
 
     /// Merges the configuration file with the flags, which take precedence.

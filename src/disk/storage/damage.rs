@@ -1,12 +1,37 @@
-//! Remembers across restarts that the state database is damaged, in a file inside its directory.
+//! Tells wrong bytes from a disk that does not read, and remembers across restarts that the state database
+//! has met either.
 
-use std::io::{ErrorKind, Write};
+use std::fs::File;
+use std::io::{ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
-use super::atomic_file::{NewFile, io_fault};
+use super::atomic_file::{NewFile, io_fault, remove_if_there};
 use crate::error::Fault;
 
 const FILE_NAME: &str = "DAMAGED";
+/// Has a byte for each start that has followed a read error.
+const ATTEMPTS_FILE: &str = "ATTEMPTS";
+
+/// Ends the fault of a node that has stopped with a [`DamageRecord`].
+pub const NEXT_START: &str = "the next start reads the files again, and salvages them if they are damaged";
+
+/// Whether an error says that the disk has failed a read. The bytes may be intact. RocksDB reports the
+/// system's error only as text.
+pub fn is_read_error(error: &str) -> bool {
+    error.contains("Input/output error") && (error.contains("While pread") || error.contains("reading "))
+}
+
+/// Whether an error of RocksDB means that stored bytes are wrong, or that the disk cannot read them.
+pub(super) fn is_damage(error: &str) -> bool {
+    error.starts_with("Corruption") || is_read_error(error)
+}
+
+/// Whether no table file of a database can be read. That is a failure of the disk, not damage of a file.
+pub fn reads_nothing(database: &Path) -> bool {
+    let paths = std::fs::read_dir(database).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut tables = paths.filter(|path| path.extension().is_some_and(|extension| extension == "sst"));
+    !tables.any(|path| File::open(path).and_then(|mut file| file.read(&mut [0])).is_ok())
+}
 
 /// The record of one database. It leaves together with the damaged files.
 pub struct DamageRecord {
@@ -38,5 +63,28 @@ impl DamageRecord {
             },
         );
         written.map_err(|e| io_fault("writing", &path, &e))
+    }
+
+    pub fn remove(&self) -> Result<(), Fault> {
+        self.remove_file(FILE_NAME)
+    }
+
+    /// Counts a start after a read error, and returns the number of such starts.
+    pub fn count_attempt(&self) -> Result<u64, Fault> {
+        let path = self.database.join(ATTEMPTS_FILE);
+        let counted = File::options().create(true).append(true).open(&path).and_then(|mut file| {
+            file.write_all(b".")?;
+            file.metadata()
+        });
+        counted.map(|file| file.len()).map_err(|e| io_fault("writing", &path, &e))
+    }
+
+    pub fn forget_attempts(&self) -> Result<(), Fault> {
+        self.remove_file(ATTEMPTS_FILE)
+    }
+
+    fn remove_file(&self, name: &str) -> Result<(), Fault> {
+        let path = self.database.join(name);
+        remove_if_there(&path).map_err(|e| io_fault("removing", &path, &e))
     }
 }

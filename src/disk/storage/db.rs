@@ -3,13 +3,13 @@
 //!
 //! Promises: every write is one atomic batch; a block whose checksum does not match is an error and never
 //! data; after the first error, every call returns that error (fail-stop), because a database that failed
-//! once may have lost acknowledged writes, and a retry can hide the loss. Must never retry, skip a damaged
-//! record, or return data from a database that failed.
+//! once may have lost acknowledged writes, and a retry can hide the loss. Only a snapshot's read of a bad
+//! block fails alone. Must never retry, skip a damaged record, or return data from a database that failed.
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -20,14 +20,15 @@ use rocksdb::{
 };
 
 use self::options::{FamilyOptions, leases_options, log_options, state_options};
+use super::atomic_file::io_fault;
 use super::directory::DirectoryLock;
 use super::manifest;
 use super::space::DiskSpace;
 use crate::error::{Error, Fault, REPAIR};
 use crate::machine::view::{Direction, Visitor};
 use crate::priority::{lengthen_slices_of, threads_give_way};
-use crate::storage::damage::DamageRecord;
-pub use crate::storage::db::files::{FileError, FileReader};
+use crate::storage::damage::{DamageRecord, NEXT_START, is_damage, is_read_error};
+pub use crate::storage::db::files::{FileError, FileReader, TableFile};
 pub use crate::storage::db::sst::{IncomingFile, SortedFile};
 
 mod compaction;
@@ -77,6 +78,9 @@ pub struct DbOptions {
 /// How far a scan over everything reads ahead in each file. RocksDB's own limit is a quarter of that.
 const READAHEAD_BYTES: usize = 1 << 20;
 
+/// Ends the fault of a read that has failed alone.
+const READ_ALONE: &str = "The node checks its files, and other nodes may have these rows";
+
 /// A RocksDB database that stops at its first failure.
 pub struct Db {
     /// For errors: `log` or `state`.
@@ -84,6 +88,10 @@ pub struct Db {
     path: PathBuf,
     /// The first failure. Once set, no call reaches the database again.
     failed: OnceLock<Fault>,
+    /// The last read that has failed alone.
+    bad_read: Mutex<Option<String>>,
+    /// Whether reads of the latest rows fail alone, too.
+    outlasts_bad_reads: AtomicBool,
     /// The bytes of each family that deleted ranges cover, until a compaction has freed them.
     deleted_bytes: Mutex<HashMap<FamilyName, u64>>,
     /// Options for reading the latest rows. Created once, because RocksDB allocates memory for each.
@@ -145,11 +153,15 @@ impl Db {
 
     /// Opens the state database with `families`, and creates those that do not exist.
     pub fn open_state(path: &Path, families: &[FamilyName], sizes: DbOptions) -> Result<Db, Error> {
+        manifest::restore_pointer(path).map_err(|e| io_fault("mending", path, &e))?;
         let mut options = state_options(sizes).map_err(|e| open_error("state", path, &e))?;
         compaction::fit_to_disk(&mut options, path);
         let leases = Some(leases_options(&options, sizes));
         let db = Db::open("state", path, FamilyOptions { common: options, leases }, families);
-        if let Err(Error::Damaged(problem)) = &db {
+        if let Err(why) = &db
+            && let problem = why.to_string()
+            && (matches!(why, Error::Damaged(_)) || is_read_error(&problem))
+        {
             DamageRecord::of(path).write(problem.trim_end_matches(REPAIR).trim_end())?;
         }
         let db = db?;
@@ -181,6 +193,8 @@ impl Db {
             name,
             path: path.to_owned(),
             failed: OnceLock::new(),
+            bad_read: Mutex::default(),
+            outlasts_bad_reads: AtomicBool::new(false),
             deleted_bytes: Mutex::default(),
             latest: ReadOptions::default(),
             options,
@@ -207,6 +221,9 @@ impl Db {
 
     /// The error for rows that are not as they were written.
     pub fn damaged(&self, problem: &str) -> Error {
+        if is_read_error(problem) {
+            return Fault::new(problem).into();
+        }
         Error::Damaged(format!("{} is damaged: {problem}. {REPAIR}", self.describe()))
     }
 
@@ -273,12 +290,14 @@ impl Db {
 
     /// The latest value of `key`.
     pub fn get(&self, family: FamilyName, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
-        self.get_with(family, key, &self.latest)
+        self.get_with(family, key, &self.latest).map_err(|fault| self.stop_after_read(fault))
     }
 
     /// Visits the rows of `scan` in their latest version.
     pub fn scan(&self, scan: Scan, visit: &mut Visitor) -> Result<(), Fault> {
-        self.scan_with(scan, ReadOptions::default(), visit).map(drop)
+        self.scan_with(scan, ReadOptions::default(), visit)
+            .map(drop)
+            .map_err(|fault| self.stop_after_read(fault))
     }
 
     /// Passes the rows before `end` to `take`, without filling the cache. Stops at the first row that `take`
@@ -306,7 +325,7 @@ impl Db {
     ) -> Result<Option<Vec<u8>>, Fault> {
         self.begin_call()?;
         let found = self.db.get_pinned_cf_opt(self.family(family)?, key, options);
-        found.map(|row| row.map(|value| value.to_vec())).map_err(|e| self.stop("reading", &e))
+        found.map(|row| row.map(|value| value.to_vec())).map_err(|e| self.fail_read(&e))
     }
 
     /// Returns false if the scan has ended at the limit of `options` on deleted rows.
@@ -338,7 +357,7 @@ impl Db {
         match rows.status() {
             Ok(()) => Ok(true),
             Err(e) if e.kind() == ErrorKind::Incomplete => Ok(false),
-            Err(e) => Err(self.stop("reading", &e)),
+            Err(e) => Err(self.fail_read(&e)),
         }
     }
 
@@ -359,17 +378,61 @@ impl Db {
         self.check()
     }
 
+    /// Fails one read of the state that has met a bad block. Stops the database after any other `error`.
+    fn fail_read(&self, error: &rocksdb::Error) -> Fault {
+        if self.name == "log" || !is_damage(error.as_ref()) {
+            return self.stop("reading", error);
+        }
+        let problem = format!("reading {} failed: {error}", self.describe());
+        let fault = Fault::new(format!("{problem}. {READ_ALONE}"));
+        *self.bad_read.lock() = Some(problem);
+        fault
+    }
+
+    /// Takes the problem of the last read that has failed alone.
+    pub fn take_bad_read(&self) -> Option<String> {
+        self.bad_read.lock().take()
+    }
+
+    /// Lets reads of the latest rows fail alone, too.
+    pub fn outlast_bad_reads(&self) {
+        self.outlasts_bad_reads.store(true, Ordering::Relaxed);
+    }
+
+    /// Stops the database if `fault` is that of a bad read of the latest rows. Without a further flush, the
+    /// next start begins at an earlier index, from which it can reach that of another damaged replica.
+    pub fn stop_after_read(&self, fault: Fault) -> Fault {
+        if self.outlasts_bad_reads.load(Ordering::Relaxed) { fault } else { self.stop_if_bad_read(fault) }
+    }
+
+    /// Stops the database if `fault` is that of a read that has failed alone.
+    pub fn stop_if_bad_read(&self, fault: Fault) -> Fault {
+        match fault.to_string().strip_suffix(READ_ALONE) {
+            Some(problem) => self.stop_damaged(problem.trim_end_matches(". ")),
+            None => fault,
+        }
+    }
+
+    /// Stops the state database, and has the next start examine it.
+    pub fn stop_damaged(&self, problem: &str) -> Fault {
+        self.failure().unwrap_or_else(|| {
+            let recorded = DamageRecord::of(&self.path).write(problem);
+            let sequel = recorded.map_or_else(|why| why.to_string(), |()| NEXT_START.into());
+            self.fail(Fault::new(format!("{problem}; {sequel}")))
+        })
+    }
+
     /// Stops the database after `error`.
     fn stop(&self, doing: &str, error: &dyn std::fmt::Display) -> Fault {
-        if self.failure().is_none() && files::is_damage(&error.to_string()) {
+        let error = error.to_string();
+        if is_damage(&error) {
             let problem = format!("{doing} {} failed: {error}", self.describe());
-            if self.name == "log" {
+            if self.name != "log" {
+                return self.stop_damaged(&problem);
+            }
+            if !is_read_error(&error) {
                 return self.fail(Fault::new(damaged(&problem).to_string()));
             }
-            let recorded = DamageRecord::of(&self.path).write(&problem);
-            let sequel =
-                recorded.map_or_else(|why| why.to_string(), |()| "the next start salvages it".into());
-            return self.fail(Fault::new(format!("{problem}. It is damaged; {sequel}")));
         }
         self.fail(Fault::new(format!(
             "{doing} {} failed: {error}. The database has stopped: see to the disk (space, health), then \
@@ -503,7 +566,8 @@ fn open_error(name: &str, path: &Path, error: &rocksdb::Error) -> Error {
     let text = text.trim_end_matches('.');
     let problem = format!("cannot open the {name} database in {}: {text}", path.display());
     match error.kind() {
-        ErrorKind::Corruption => damaged(&problem),
+        // RocksDB calls a list of files corrupt if the disk does not read one of them.
+        ErrorKind::Corruption if !is_read_error(text) => damaged(&problem),
         _ => Error::Fault(Fault::new(format!(
             "{problem}. See to the disk (space, permissions, health), then start again"
         ))),

@@ -9,8 +9,10 @@
 //! Blocks of 32 KiB. A block contains records, none of which crosses its end: checksum (4 bytes), length (2
 //! bytes, little-endian), type (1 byte), as many bytes as the length says. Lists have the types 0 to 4.
 
-use std::io;
+use std::io::{self, Write};
 use std::path::Path;
+
+use super::atomic_file::NewFile;
 
 const BLOCK_BYTES: usize = 32 << 10;
 const HEADER_BYTES: usize = 7;
@@ -18,9 +20,11 @@ const HEADER_BYTES: usize = 7;
 const RECYCLED_TYPES: [u8; 6] = [5, 6, 7, 8, 11, 131];
 
 /// Returns why RocksDB must not read the list of the database in `directory`; `None` if it may. A database
-/// without a list does not exist yet.
+/// without a list and without tables does not exist yet.
 pub fn damage(directory: &Path) -> io::Result<Option<String>> {
-    let Some(current) = read_if_there(&directory.join("CURRENT"))? else { return Ok(None) };
+    let Some(current) = read_if_there(&directory.join("CURRENT"))? else {
+        return Ok(has_tables(directory).then(|| "its file CURRENT is missing".to_owned()));
+    };
     let current = String::from_utf8_lossy(&current);
     let name = current.trim_end();
     let Some(list) = read_if_there(&directory.join(name))? else {
@@ -31,6 +35,29 @@ pub fn damage(directory: &Path) -> io::Result<Option<String>> {
         Some(format!("its list of files, {name}, is damaged at byte {}", block * BLOCK_BYTES + at))
     });
     Ok(damaged)
+}
+
+/// Writes a missing `CURRENT` again, which only names the list, if the database has tables and one list.
+pub fn restore_pointer(directory: &Path) -> io::Result<()> {
+    let pointer = directory.join("CURRENT");
+    if pointer.try_exists()? || !has_tables(directory) {
+        return Ok(());
+    }
+    let lists = Vec::from_iter(names(directory).filter(|name| name.starts_with("MANIFEST-")));
+    let [list] = &lists[..] else { return Ok(()) };
+    tracing::warn!(path = %pointer.display(), list, "a file is missing, and is written again");
+    let mut file = NewFile::create(directory, "pointer")?;
+    writeln!(file, "{list}")?;
+    file.persist(&pointer)
+}
+
+fn has_tables(directory: &Path) -> bool {
+    names(directory).any(|name| name.ends_with(".sst"))
+}
+
+fn names(directory: &Path) -> impl Iterator<Item = String> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().into_string().ok())
 }
 
 /// The offset in a block at which a record of a recycled type begins.

@@ -2,14 +2,13 @@
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
 
-use super::db::{FamilyName, FileError, FileReader};
+use super::db::{Db, FamilyName, FileError, FileReader, TableFile};
+use super::state::file_view::FileView;
+use super::state::holes::{KeyRange, Page};
 use crate::error::{Error, Fault};
-
-/// A reader also fails when a compaction replaces its files. So only an error that comes this often in a row,
-/// in the same words, counts.
-const REPETITIONS: u32 = 3;
+use crate::machine::view::{Direction, Table};
 
 /// A row counts this much besides its bytes, for the time that it takes.
 const ROW_BYTES: u64 = 32;
@@ -19,22 +18,25 @@ pub(super) const LAST_KEY: &[u8] = &[0xff; 32];
 
 /// The position of one pass over a range of keys.
 pub struct Scrub {
-    path: PathBuf,
+    /// A scrub does not keep the data directory locked.
+    db: Weak<Db>,
     families: &'static [FamilyName],
     /// The families that are left, each with its next key.
     left: VecDeque<(FamilyName, Vec<u8>)>,
     end: Vec<u8>,
 }
 
-impl Scrub {
-    pub(super) fn new(path: &Path, families: &'static [FamilyName], start: &[u8], end: &[u8]) -> Scrub {
-        let left = families.iter().map(|family| (*family, start.to_vec())).collect();
-        Scrub { path: path.to_owned(), families, left, end: end.to_vec() }
-    }
+/// Keys of a database that a scrub could not read.
+pub struct Skipped {
+    pub(super) family: FamilyName,
+    pub(super) start: Vec<u8>,
+    pub(super) end: Vec<u8>,
+}
 
-    /// A pass over the tables of the log database.
-    pub fn of_log(path: &Path) -> Scrub {
-        Scrub::new(path, &[FamilyName::DEFAULT], &[], LAST_KEY)
+impl Scrub {
+    pub(super) fn new(db: &Arc<Db>, families: &'static [FamilyName], start: &[u8], end: &[u8]) -> Scrub {
+        let left = families.iter().map(|family| (*family, start.to_vec())).collect();
+        Scrub { db: Arc::downgrade(db), families, left, end: end.to_vec() }
     }
 
     pub fn is_done(&self) -> bool {
@@ -44,34 +46,73 @@ impl Scrub {
     /// Reads about `bytes_max` more. Blocks.
     ///
     /// # Errors
-    /// `Damaged` names the file.
+    /// `Damaged` names the file. The next call reads the same block again.
     pub fn advance(&mut self, bytes_max: u64) -> Result<(), Error> {
-        let Err(first) = self.read(bytes_max) else { return Ok(()) };
-        if !(1..REPETITIONS).all(|_| self.read(bytes_max).as_ref() == Err(&first)) {
+        let files = self.db()?.table_files()?;
+        let Err(error) = self.open(&files)?.and_then(|reader| self.read(&reader, bytes_max)) else {
+            return Ok(());
+        };
+        let db = self.db()?;
+        // A reader also fails when a compaction replaces its files.
+        if db.table_files()? != files {
             return Ok(());
         }
-        Err(match first {
+        Err(match error {
             FileError::Damaged(problem) => Error::Damaged(problem),
-            FileError::Other(why) => {
-                Fault::new(format!("checking {} failed: {why}", self.path.display())).into()
-            }
+            FileError::Other(why) => Fault::new(format!("checking {} failed: {why}", db.describe())).into(),
         })
     }
 
-    fn read(&mut self, mut bytes_left: u64) -> Result<(), FileError> {
-        let reader = FileReader::open(&self.path, self.families)?;
+    /// Moves past the damage that [`advance`](Self::advance) has met. Returns `None` if it has passed.
+    /// Blocks.
+    pub fn skip_damage(&mut self) -> Result<Option<Skipped>, Error> {
+        let reader = self.open(&self.db()?.table_files()?)?;
+        let Some((family, start)) = self.left.pop_front() else { return Ok(None) };
+        let mut rest = KeyRange::whole(Table::Store);
+        rest.start.clone_from(&start);
+        rest.end = Some(self.end.clone());
+        let page = reader.ok().map(|reader| Page::read(&FileView::of_family(&reader, family), &rest));
+        if page.as_ref().is_some_and(|page| page.problem.is_none()) {
+            self.left.push_front((family, start));
+            return Ok(None);
+        }
+        let end = page.and_then(|page| page.range.end).unwrap_or_else(|| self.end.clone());
+        if end < self.end {
+            self.left.push_front((family, end.clone()));
+        }
+        Ok(Some(Skipped { family, start, end }))
+    }
+
+    fn db(&self) -> Result<Arc<Db>, Error> {
+        self.db.upgrade().ok_or_else(|| Error::Unavailable("the database was closed during a scrub".into()))
+    }
+
+    /// Opens a reader that has all of `files`.
+    fn open(&self, files: &[TableFile]) -> Result<Result<FileReader, FileError>, Error> {
+        let path = self.db()?.path().to_owned();
+        let checked = |reader: FileReader| {
+            let seen = reader.table_files()?;
+            let mut unseen = files.iter().filter(|file| !seen.iter().any(|other| other.name == file.name));
+            let is_cut = |file: &&TableFile| {
+                path.join(&file.name).metadata().map_or(true, |found| found.len() != file.bytes)
+            };
+            let Some(file) = unseen.clone().find(is_cut).or_else(|| unseen.next()) else { return Ok(reader) };
+            Err(FileError::Damaged(format!("{} is missing or incomplete", path.join(&file.name).display())))
+        };
+        Ok(FileReader::of_running(&path, self.families).and_then(checked))
+    }
+
+    fn read(&mut self, reader: &FileReader, mut bytes_left: u64) -> Result<(), FileError> {
         while let Some((family, start)) = self.left.front_mut() {
-            let mut next = None;
-            reader.scan(*family, (start, &self.end), &mut |key, value| {
-                if bytes_left == 0 {
-                    next = Some(key.to_vec());
-                    return ControlFlow::Break(());
-                }
+            let first = start.clone();
+            reader.scan(*family, (&first, &self.end), Direction::Forward, &mut |key, value| {
+                start.clear();
+                start.extend_from_slice(key);
+                start.push(0);
                 bytes_left = bytes_left.saturating_sub(ROW_BYTES + (key.len() + value.len()) as u64);
-                ControlFlow::Continue(())
+                if bytes_left == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })?;
-            if let Some(next) = next {
-                *start = next;
+            if bytes_left == 0 {
                 break;
             }
             self.left.pop_front();

@@ -245,6 +245,17 @@ impl Snapshots {
         self.path(group, index).metadata().map_or(0, |file| file.len())
     }
 
+    /// Reads the checksums of a machine's latest snapshot. Returns its size, or 0 if there is none.
+    #[doc(hidden)]
+    pub fn verify_latest(&self, group: GroupId) -> Result<u64, Error> {
+        let Some(index) = self.latest(group)? else { return Ok(0) };
+        match self.read(group, index).and_then(|reader| reader.verify()) {
+            // A later snapshot may have replaced it meanwhile.
+            Err(why) if self.latest(group)? == Some(index) => Err(why),
+            _ => Ok(self.file_bytes(group, index)),
+        }
+    }
+
     /// The latest snapshot of `group`.
     pub fn latest(&self, group: GroupId) -> Result<Option<Index>, Fault> {
         Ok(self.list(group)?.pop())

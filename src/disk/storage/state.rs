@@ -14,7 +14,9 @@
 //! # Layout
 //! - `packed`: the rows of a write; `buffer`: a machine's latest writes; `write_behind`: drains the buffers
 //! - `view`: reads a machine's rows; `row_cache`: caches them; `generation`: their key prefixes
-//! - `gaps`: skips deleted rows; `salvage`: replaces a damaged database
+//! - `gaps`: skips deleted rows; `damage`: what the node does with a running database that has bad blocks
+//! - `salvage`: replaces a damaged database; `holes`: its unreadable rows; `set_aside`: its files, which
+//!   `file_view` reads
 //!
 //! # Keys
 //! The prefix of the machine's current `Generation` (8 bytes), then the table's own key.
@@ -33,18 +35,21 @@ use self::view::{MachineRows, MachineView, TableScan};
 use self::write_behind::{DrainThread, SharedLayers, WriteBehind};
 use super::db::{Changes, Db, DbOptions, Durability, FamilyName, IncomingFile, SortedFile};
 use super::directory::DirectoryLock;
-use super::scrub::{LAST_KEY, Scrub};
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index};
 use crate::machine::batch::AppliedState;
 use crate::machine::view::{Direction, Span, Table, View};
 
 mod buffer;
+mod damage;
+pub(super) mod file_view;
 mod gaps;
 mod generation;
+pub mod holes;
 mod packed;
 mod row_cache;
 pub mod salvage;
+pub mod set_aside;
 mod view;
 mod write_behind;
 
@@ -142,10 +147,14 @@ impl StateDb {
         if !directory.exists() {
             salvage::settle(directory)?;
         }
-        let StateSizes { write_buffer_bytes, block_cache_bytes, open_files_max } = sizes;
-        let sizes = DbOptions { write_buffer_bytes, block_cache_bytes, open_files_max };
-        let families = FAMILIES.into_iter().filter(|&family| family != FamilyName::DEFAULT);
-        let db = Arc::new(Db::open_state(directory, &families.collect::<Vec<_>>(), sizes)?);
+        if salvage::is_interrupted(directory)? {
+            return Err(Error::FailedPrecondition(format!(
+                "the salvage of {} was interrupted: start the node, which completes it",
+                directory.display()
+            )));
+        }
+        let StateSizes { write_buffer_bytes, block_cache_bytes, .. } = sizes;
+        let db = Arc::new(open_db(directory, sizes)?);
         let places = KeyPrefixes::read(&db)?;
         let opened = read_heads(&db, &places)?;
         let durable: BTreeMap<_, _> =
@@ -362,15 +371,6 @@ impl StateDb {
         self.db.compact_deleted(family(table))
     }
 
-    /// Begins a pass over the checksums of one machine, or of all.
-    #[doc(hidden)]
-    pub fn scrub(&self, group: Option<GroupId>) -> Scrub {
-        match group.map(|group| self.place(group).now()) {
-            Some(generation) => Scrub::new(self.db.path(), &FAMILIES, generation.start(), &generation.end()),
-            None => Scrub::new(self.db.path(), &FAMILIES, &[], LAST_KEY),
-        }
-    }
-
     /// Makes writes wait for compactions sooner while the disk is short of space.
     #[doc(hidden)]
     pub fn limit_backlog(&self, is_short: bool) -> Result<(), Fault> {
@@ -551,6 +551,13 @@ impl StateSnapshot {
         }
         Ok(())
     }
+}
+
+fn open_db(directory: &Path, sizes: StateSizes) -> Result<Db, Error> {
+    let StateSizes { write_buffer_bytes, block_cache_bytes, open_files_max } = sizes;
+    let sizes = DbOptions { write_buffer_bytes, block_cache_bytes, open_files_max };
+    let families = Vec::from_iter(FAMILIES.into_iter().filter(|&family| family != FamilyName::DEFAULT));
+    Db::open_state(directory, &families, sizes)
 }
 
 fn family(table: Table) -> FamilyName {

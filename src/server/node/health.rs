@@ -4,6 +4,7 @@
 
 mod access;
 mod bindings;
+mod damage;
 mod guards;
 mod hardware;
 mod heavy_users;
@@ -104,7 +105,7 @@ impl Health {
             ("lag", self.lagging_replicas()),
             ("disk", self.low_disk()),
             ("disk_speed", self.slow_disk()),
-            ("damage", self.damage()),
+            ("damage", self.damage().or_else(|| self.kept_files())),
             ("tasks", self.dead_tasks()),
             ("certificates", self.certificate_problem()),
             ("peer_access", self.open_peer_port()),

@@ -1,5 +1,7 @@
 //! Flipped bits in a data directory. `tests/lockstep/system` has them under traffic.
 
+use std::path::PathBuf;
+
 use super::archive::{archiver, moment, wait_covered};
 use super::*;
 use crate::faults::value;
@@ -128,26 +130,108 @@ fn a_single_node_finds_damage_by_itself_keeps_the_last_copy_and_names_the_way_ba
     let file = files_with(&data.join("state"), "sst").remove(0);
     flip_bit(&file, 50);
 
-    let advice = [file.to_str().unwrap(), "machine delete NAME", "restore LOCATION --machine NAME"];
+    let advice = [file.to_str().unwrap(), "restore LOCATION --machine NAME --as NEW_NAME"];
     let node = start();
     wait_for_doctor(&node, &advice);
     node.run(["kv", "put", "meanwhile", "1"]).ok();
     assert_has(&node.run(["backup", &location]).stderr, &["of 1 of the machines", advice[0]]);
     assert!(!data.join("state.damaged-1").exists());
     assert_eq!(node.run(["kv", "--machine", "other", "get", "later"]).ok(), "1");
+    // Neither a restart nor a query that meets the damage takes the other rows away.
     node.kill();
     let node = start();
-    wait_for_doctor(&node, &advice);
-    node.run(["kv", "get", "k0"]).failed(1, &advice);
-    node.run(["kv", "put", "k0", "v"]).failed(1, &advice);
+    let unreadable = Vec::from_iter(
+        (0..8).map(|number| format!("k{number}")).filter(|key| node.run(["kv", "get", key]).code != 0),
+    );
+    assert_eq!(unreadable.len(), 1);
+    assert_eq!(node.run(["kv", "get", "meanwhile"]).ok(), "1");
+    // A command cannot be skipped.
+    node.run(["kv", "del", "--timeout", "1s", &unreadable[0]]);
+    wait_for_doctor(&node, &[advice[0], advice[1], "attempts have failed"]);
+    node.run(["kv", "get", "k0"]).failed(1, &advice[..1]);
+    node.run(["kv", "put", "k0", "v"]).failed(1, &advice[..1]);
     assert_eq!(node.run(["backup", &location]).code, 1);
     assert_eq!(node.run(["kv", "--machine", "other", "get", "later"]).ok(), "1");
     assert!(data.join("state.damaged-1").join(file.file_name().unwrap()).exists());
+    node.run(["restore", &location, "--machine", "kv", "--as", "beside"]).ok();
 
     node.run(["machine", "delete", "kv"]).ok();
     node.run(["restore", &location, "--machine", "kv"]).ok();
     assert_whole(&node);
     wait_healed(&node, "kv", &data);
+    assert!(data.join("state.damaged-1.kept").join(file.file_name().unwrap()).exists());
+    assert_has(node.run(["doctor"]).ok(), &["state.damaged-1.kept"]);
+}
+
+#[test]
+fn a_single_node_serves_again_once_the_files_that_it_has_set_aside_can_be_read() {
+    let root = directory();
+    let data = root.path().join("a");
+    let node = start(root.path(), "a", &["--bootstrap"]);
+    fill(&node);
+    node.stop();
+    let tables = files_with(&data.join("state"), "sst");
+    flip_bit(&tables[0], 50);
+    write_file(&data, "state/DAMAGED", "a flipped bit");
+    let node = start(root.path(), "a", &[]);
+    node.run(["kv", "get", "k0"]).failed(1, &["is damaged"]);
+    flip_bit(&data.join("state.damaged-1").join(tables[0].file_name().unwrap()), 50);
+    wait_healed(&node, "kv", &data);
+    assert_whole(&node);
+}
+
+/// Three nodes, each with a bad block in another row of `kv`. Nothing has read those rows yet.
+fn with_three_bad_blocks() -> (ThreeNodes, [PathBuf; 3]) {
+    let mut three = with_short_logs();
+    three.create("kv", "builtin:kv");
+    fill(three.node(0));
+    three.node(0).run(["machine", "verify", "kv"]).ok();
+    let data = [0, 1, 2].map(|number| {
+        three.take(number).stop();
+        three.directory.path().join(format!("n{number}"))
+    });
+    for (data, percent) in data.iter().zip([20, 45, 70]) {
+        flip_bit(&files_with(&data.join("state"), "sst")[0], percent);
+    }
+    (three, data)
+}
+
+#[test]
+fn a_machine_with_other_bad_rows_on_each_node_is_put_together_again() {
+    let (mut three, data) = with_three_bad_blocks();
+    three.restart_all(0..3);
+    data.iter().for_each(|data| wait_healed(three.node(0), "kv", data));
+    assert_whole(three.node(0));
+    (0..3).for_each(|number| assert_has(&three.take(number).stop(), &["copying the readable rows"]));
+}
+
+/// Each replica stops at another command, so no two are at one index, and none is whole.
+#[test]
+fn replicas_that_commands_have_stopped_at_different_bad_rows_repair_each_other() {
+    let (mut three, data) = with_three_bad_blocks();
+    three.restart_all(0..3);
+    for number in 0..8 {
+        let put = ["kv", "put", &format!("k{number}"), "new"];
+        WAIT.until("the row is replaced", || three.node(0).run(put).code == 0);
+    }
+    data.iter().for_each(|data| wait_healed(three.node(0), "kv", data));
+    for (node, number) in three.running().zip([1, 3, 5]) {
+        assert_eq!(node.run(["kv", "get", &format!("k{number}")]).ok(), "new");
+    }
+}
+
+#[test]
+fn no_node_restarts_for_rows_that_no_replica_can_read() {
+    let (mut three, data) = with_three_bad_blocks();
+    for (data, percent) in data.iter().zip([20, 45, 70]) {
+        let file = &files_with(&data.join("state"), "sst")[0];
+        [percent, 95].into_iter().for_each(|percent| flip_bit(file, percent));
+    }
+    three.restart_all(0..3);
+    assert_eq!(three.node(0).run(["machine", "verify", "kv"]).code, 1);
+    wait_for_doctor(three.node(0), &["no other replica that serves can read those rows of kv"]);
+    assert!(three.node(0).run(["kv", "get", "k0"]).stdout == value(0));
+    (0..3).for_each(|number| assert!(!three.take(number).stop().contains("starting again")));
 }
 
 #[test]
@@ -208,7 +292,7 @@ fn two_damaged_nodes_restart_one_after_the_other() {
     let mut absences = [1, 2].map(|number| {
         let log = three.take(number).stop();
         // Each line begins with its time.
-        ["the node stops serving", "copying the intact"]
+        ["the node stops serving", "copying the readable"]
             .map(|text| log.lines().find(|line| line.contains(text)).expect(&log).to_owned())
     });
     absences.sort();
@@ -229,8 +313,8 @@ fn calls_name_the_damage_of_all_replicas_and_its_remedy_works() {
     }
     three.restart_all(0..3);
     let advice = ["every replica of the machine \"kv\" is damaged", "restore LOCATION --machine NAME"];
-    WAIT.until("all replicas are open", || three.node(0).run(["kv", "get", "k0"]).stderr.contains(advice[0]));
     for node in three.running() {
+        WAIT.until("the repair has failed", || node.run(["kv", "get", "k0"]).stderr.contains(advice[0]));
         node.run(["kv", "put", "k0", "v"]).failed(1, &advice);
         node.run(["kv", "get", "k0"]).failed(1, &advice);
         node.run(["lease", "grant", "--ttl", "1m"]).failed(1, &advice);

@@ -34,6 +34,7 @@ use self::row::{Key, Own};
 use self::watermark::{Reading, Watermark};
 use super::db::{Db, DbOptions, FamilyName, ReadOnlyDb, Scan};
 use super::directory::DirectoryLock;
+use super::scrub::{LAST_KEY, Scrub};
 use super::space::DiskSpace;
 use crate::entry::{Entry, GroupLog};
 use crate::error::{Error, Fault, REPAIR};
@@ -157,6 +158,12 @@ pub struct LogReader {
 }
 
 impl LogReader {
+    /// Begins a pass over the checksums of the log's tables.
+    #[doc(hidden)]
+    pub fn scrub(&self) -> Scrub {
+        Scrub::new(&self.db, &[FamilyName::DEFAULT], &[], LAST_KEY)
+    }
+
     /// Returns the entries of `group` from `from` to `to` (exclusive): as many as fit in
     /// `bytes_max`, but at least one if there is one. There are no gaps between them, but they begin later
     /// than `from` if the log was truncated, and end earlier than `to` if the log does.

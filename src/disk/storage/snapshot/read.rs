@@ -5,7 +5,7 @@ use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use super::{BLOCK_BYTES, Header, MAGIC, PAYLOAD_BYTES_MAX, ROW_PART_BYTES_MAX, Section};
-use crate::error::{Error, REPAIR};
+use crate::error::Error;
 use crate::machine::view::Table;
 use crate::storage::atomic_file::io_fault;
 use crate::storage::gradual_delete;
@@ -233,6 +233,6 @@ impl Blocks {
     }
 
     fn damaged(&self, problem: &str) -> Error {
-        Error::Damaged(format!("the snapshot file {} is damaged: {problem}. {REPAIR}", self.path.display()))
+        Error::Damaged(format!("the snapshot file {} is damaged: {problem}", self.path.display()))
     }
 }

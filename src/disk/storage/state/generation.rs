@@ -209,11 +209,18 @@ impl KeyPrefixes {
 /// Reads the current generation of a machine from the files.
 pub fn read_present(reader: &FileReader, group: GroupId) -> Result<Generation, FileError> {
     let (key, mut found) = (present_key(group), Some(Generation::first(group)));
-    reader.scan(FAMILY, (&key, &[&key[..], &[0]].concat()), &mut |_, value| {
+    reader.scan(FAMILY, (&key, &[&key[..], &[0]].concat()), Direction::Forward, &mut |_, value| {
         found = Generation::read(value);
         ControlFlow::Break(())
     })?;
     found.ok_or_else(|| FileError::Damaged("the record of a key prefix is invalid".into()))
+}
+
+/// Records the current generation of a machine in a new database.
+pub fn note_present(changes: &mut Changes, generation: &Generation) {
+    if generation.number() > 0 {
+        changes.put(FAMILY, &present_key(generation.group()), generation.start());
+    }
 }
 
 /// Records that `next` replaces `former`.

@@ -1,159 +1,393 @@
-//! Copies the intact machines of a damaged state database into a new one.
+//! Copies the readable rows of a damaged state database into a new one.
 //!
 //! RocksDB cannot drop a damaged file, and stops writing when a compaction meets it. So the whole database is
-//! replaced, while it is closed.
+//! replaced, while it is closed. The rows are copied in the order of their keys. On a disk without room for a
+//! second database, each old file is removed once the new database has its rows durably.
 //!
-//! Promises: a machine is copied whole or not at all. The damaged files do not change, and stay in a
-//! directory `state.damaged-N` until [`remove_damaged`]. A crash leaves the old database or the complete new
-//! one.
+//! Promises: no readable row is lost, and the others are listed as [`Holes`]. The files that a hole needs
+//! do not change, and are [set aside](SetAside). After a crash, the next salvage goes on where this one was.
 
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
+use prost::Message;
+
+use super::file_view::FileView;
 use super::generation::{self, Generation};
-use super::{FAMILIES, HALTED_KEY, StateDb, StateSizes, family};
+use super::holes::{Change, Holes, KeyRange, Page};
+use super::set_aside::{SetAside, rename, sync_parent};
+use super::{FAMILIES, HALTED_KEY, StateSizes, delete_rows, family, open_db};
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index};
 use crate::machine::batch::AppliedState;
-use crate::machine::view::Table;
-use crate::storage::atomic_file::{io_fault, sync_directory};
-use crate::storage::db::{Durability, FileError, FileReader};
-use crate::storage::manifest;
+use crate::machine::view::{Direction, Span, Table, View};
+use crate::storage::atomic_file::{NewFile, io_fault, remove_if_there};
+use crate::storage::db::{Db, Durability, FileError, FileReader, TableFile};
+use crate::storage::scrub::LAST_KEY;
 use crate::storage::space::DiskSpace;
 
-const NEW_EXTENSION: &str = "salvaged";
-const DAMAGED_EXTENSION: &str = "damaged-";
+const NEW_EXTENSION: &str = "salvaging";
+/// Release 0.5.0 copies into this one, and removes it after a crash.
+const FORMER_NEW_EXTENSION: &str = "salvaged";
+/// The file with the [`Progress`], in the new database. It exists once old files may be gone.
+const PROGRESS_FILE: &str = "PROGRESS";
 
-/// Rows are written in batches of this size.
-const BATCH_BYTES: usize = 1 << 20;
+/// The limits on the bytes of rows between two removals of old files.
+const STEP_BYTES_MIN: u64 = 256 << 10;
+const STEP_BYTES_MAX: u64 = 64 << 20;
+
+/// Old files stay if one part in this many of the disk is still free beside both databases.
+const SPARE_SHARE: u64 = 5;
+
+/// A machine with rows that could not be read.
+#[derive(Clone, PartialEq, Message)]
+pub struct DamagedMachine {
+    /// The first failure, which names its file.
+    #[prost(string, tag = "1")]
+    pub problem: String,
+    #[prost(message, required, tag = "2")]
+    pub holes: Holes,
+}
+
+/// The position of a salvage. The new database has all readable rows before it.
+#[derive(Clone, PartialEq, Message)]
+struct Progress {
+    #[prost(uint32, tag = "1")]
+    table: u32,
+    #[prost(bytes = "vec", tag = "2")]
+    key: Vec<u8>,
+    #[prost(btree_map = "uint64, message", tag = "3")]
+    damaged: BTreeMap<u64, DamagedMachine>,
+}
+
+/// The fate of a machine with holes.
+pub enum Remedy {
+    /// It halts with this record until its holes are filled. If its applied state is unreadable, it takes
+    /// this index.
+    Halt(Vec<u8>, Index),
+    /// Its rows are dropped, because its log still has the first entry.
+    Replay,
+}
 
 /// A new database that is not in use yet.
 pub struct Salvage {
     path: PathBuf,
-    copy: StateDb,
-    /// The machines that could not be read, each with the problem.
-    pub lost: BTreeMap<GroupId, String>,
+    copy: Db,
+    reader: Result<FileReader, FileError>,
+    /// The machines whose key prefix could be read.
+    generations: BTreeMap<GroupId, Generation>,
+    progress: Progress,
+    set_aside: u64,
+    /// The bytes between two removals of old files; `None` if the files stay.
+    step_bytes: Option<u64>,
 }
 
 impl Salvage {
-    /// Copies the machines of `groups`.
-    pub fn copy(
+    /// Prepares to copy the machines of `groups`, or to go on with an interrupted salvage.
+    pub fn begin(
         path: &Path,
         sizes: StateSizes,
         groups: impl Iterator<Item = GroupId>,
     ) -> Result<Salvage, Error> {
-        let (copy, _) = StateDb::open(&path.with_extension(NEW_EXTENSION), sizes)?;
-        let mut salvage = Salvage { path: path.to_owned(), copy, lost: BTreeMap::new() };
-        // RocksDB takes a damaged list of files for an earlier one.
-        let reader = match manifest::damage(path).map_err(|e| io_fault("reading", path, &e))? {
-            Some(problem) => Err(FileError::Damaged(problem)),
-            None => twice(|| FileReader::open(path, &FAMILIES)),
+        let interrupted = read_progress(path)?;
+        let is_resumed = interrupted.is_some();
+        let step_bytes = DiskSpace::of(path).and_then(|space| step_bytes(path, space, is_resumed));
+        let mut salvage = Salvage {
+            path: path.to_owned(),
+            copy: open_db(&path.with_extension(NEW_EXTENSION), sizes)?,
+            reader: FileReader::of_closed(path, &FAMILIES),
+            generations: BTreeMap::new(),
+            progress: interrupted.unwrap_or_default(),
+            set_aside: SetAside::of(path).next_number(),
+            step_bytes,
         };
         for group in groups {
-            match reader
-                .as_ref()
-                .map_err(FileError::clone)
-                .and_then(|reader| twice(|| salvage.copy_group(reader, group)))
-            {
-                Ok(()) => {}
-                Err(FileError::Damaged(problem)) => drop(salvage.lost.insert(group, problem)),
-                Err(FileError::Other(why)) => {
-                    return Err(Fault::new(format!("salvaging {} failed: {why}", path.display())).into());
+            let reader = salvage.reader.as_ref().map_err(FileError::clone);
+            match reader.and_then(|reader| generation::read_present(reader, group)) {
+                Ok(generation) => drop(salvage.generations.insert(group, generation)),
+                Err(FileError::Damaged(problem)) if !is_resumed => {
+                    let holes = Holes::everything(salvage.set_aside);
+                    salvage.progress.damaged.insert(group.0, DamagedMachine { problem, holes });
+                    // Any file may have its rows.
+                    salvage.step_bytes = None;
+                }
+                Err(error) => {
+                    return Err(
+                        Fault::new(format!("salvaging {} failed: {}", path.display(), error.text())).into()
+                    );
                 }
             }
         }
-        salvage.lost.keys().try_for_each(|group| salvage.copy.drop_group(*group))?;
         Ok(salvage)
     }
 
-    fn copy_group(&self, reader: &FileReader, group: GroupId) -> Result<(), FileError> {
-        let (from, to, db) =
-            (generation::read_present(reader, group)?, Generation::first(group), &self.copy.db);
-        let unwritten = |fault: Fault| FileError::Other(fault.to_string());
-        let (mut changes, mut written) = (db.changes(&FAMILIES).map_err(unwritten)?, Ok(()));
-        for family in Table::ALL.map(family) {
-            reader.scan(family, (from.start(), &from.end()), &mut |key, value| {
-                changes.put(family, &to.key(&key[from.start().len()..]), value);
-                if changes.size_bytes() >= BATCH_BYTES {
-                    let full = db.changes(&FAMILIES).map(|empty| std::mem::replace(&mut changes, empty));
-                    written = full.and_then(|full| db.write(full, Durability::Memory));
+    /// Lets the salvage remove old files after each so many bytes, as on a full disk.
+    #[cfg(test)]
+    pub(super) fn in_steps_of(self, bytes: u64) -> Salvage {
+        Salvage { step_bytes: Some(bytes), ..self }
+    }
+
+    /// The first problem in the rows of a machine. Changes nothing.
+    pub fn problem_of(&self, group: GroupId) -> Result<Option<String>, Fault> {
+        let Some(view) = self.view(group) else {
+            return Ok(self.progress.damaged.get(&group.0).map(|machine| machine.problem.clone()));
+        };
+        // An interrupted salvage may have removed files with its rows.
+        let tables = Table::ALL.into_iter().filter(|_| self.progress.key.is_empty());
+        let mut problems = tables.filter_map(|table| {
+            let all = Span { start: &[], end: None };
+            let scan = || view.scan(table, all, Direction::Forward, &mut go_on);
+            scan().or_else(|_| scan()).err()
+        });
+        let problem = problems.next();
+        view.check().map(|()| problem.map(|fault| fault.to_string()))
+    }
+
+    fn view(&self, group: GroupId) -> Option<FileView<'_>> {
+        Some(FileView::new(self.reader.as_ref().ok()?, *self.generations.get(&group)?))
+    }
+
+    /// Copies the rows. `goes_on` is asked after each removal of old files.
+    pub(super) fn copy_while(&mut self, mut goes_on: impl FnMut() -> bool) -> Result<(), Fault> {
+        let mut generations = Vec::from_iter(self.generations.values().copied());
+        generations.sort_by_key(|generation| *generation.start());
+        let mut unflushed_bytes = 0;
+        for table in Table::ALL {
+            for generation in &generations {
+                let mut rest = self.uncopied(table, generation);
+                while let Some(range) = rest {
+                    let page = self.copy_page(generation, &range)?;
+                    rest = range.after(&page.range);
+                    self.progress.table = table as u32;
+                    self.progress.key =
+                        rest.as_ref().map_or(generation.end().into(), |rest| generation.key(&rest.start));
+                    unflushed_bytes += page.encoded_len() as u64;
+                    if self.step_bytes.is_some_and(|step_bytes| unflushed_bytes >= step_bytes) {
+                        unflushed_bytes = 0;
+                        self.remove_copied_files()?;
+                        if !goes_on() {
+                            return Ok(());
+                        }
+                    }
                 }
-                if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            })?;
+            }
         }
-        written.and_then(|()| db.write(changes, Durability::Memory)).map_err(unwritten)
+        self.progress.table = Table::ALL.len() as u32;
+        Ok(())
     }
 
-    /// Gives a lost machine an empty state at `index`. With a `note`, it is halted.
-    pub fn put_empty(&self, group: GroupId, index: Index, note: Option<Vec<u8>>) -> Result<(), Fault> {
-        let halt = note.map(|note| (Table::Head, HALTED_KEY, Some(note)));
-        self.copy.write(group, halt, &AppliedState { index, ..AppliedState::default() })
+    /// The keys of a machine's table from the present position on.
+    fn uncopied(&self, table: Table, generation: &Generation) -> Option<KeyRange> {
+        let position = (self.progress.table, &self.progress.key[..]);
+        if position >= (table as u32, &generation.end()) {
+            return None;
+        }
+        let mut range = KeyRange::whole(table);
+        if position > (table as u32, generation.start()) {
+            range.start = self.progress.key[generation.start().len()..].to_vec();
+        }
+        Some(range)
     }
 
-    /// Puts the new database in place of the damaged one.
-    pub fn commit(self) -> Result<(), Fault> {
-        let Salvage { path, copy, .. } = self;
-        copy.flush()?;
-        drop(copy);
-        let mut names = (1_u64..).map(|number| path.with_extension(format!("{DAMAGED_EXTENSION}{number}")));
+    fn copy_page(&mut self, generation: &Generation, range: &KeyRange) -> Result<Page, Fault> {
+        let view = self.view(generation.group()).expect("its key prefix was read");
+        let page = Page::read(&view, range);
+        view.check().map_err(|why| Fault::new(format!("salvaging {} failed: {why}", self.path.display())))?;
+        let mut changes = self.copy.changes(&FAMILIES)?;
+        for row in &page.rows {
+            changes.put(family(range.table()), &generation.key(&row.key), &row.value);
+        }
+        if !changes.is_empty() {
+            self.copy.write(changes, Durability::Memory)?;
+        }
+        if let Some(problem) = &page.problem {
+            let first = || DamagedMachine { problem: problem.clone(), holes: Holes::default() };
+            let machine = self.progress.damaged.entry(generation.group().0).or_insert_with(first);
+            machine.holes.add(page.range.clone(), self.set_aside);
+        }
+        Ok(page)
+    }
+
+    /// Makes the progress durable, and then removes the old files that nothing needs any more.
+    fn remove_copied_files(&self) -> Result<(), Fault> {
+        let Ok(reader) = &self.reader else { return Ok(()) };
+        self.copy.flush(&FAMILIES)?;
+        let path = self.copy.path().join(PROGRESS_FILE);
+        let written = NewFile::create(self.copy.path(), "progress").and_then(|mut file| {
+            file.write_all(&self.progress.encode_to_vec())?;
+            file.persist(&path)
+        });
+        written.map_err(|e| io_fault("writing", &path, &e))?;
+        sync_parent(self.copy.path())?;
+        let files = reader.table_files().map_err(|error| Fault::new(error.text()))?;
+        // The applied states stay: they tell at which index the rows of a hole are.
+        for table in [Table::Store, Table::Events, Table::Leases] {
+            let files = Vec::from_iter(files.iter().filter(|file| file.family == family(table).0));
+            for file in unneeded(&files, &self.needed_keys(table)) {
+                let path = self.path.join(&file.name);
+                remove_if_there(&path).map_err(|e| io_fault("removing", &path, &e))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The ranges of a table's family that are holes, or are not copied yet.
+    fn needed_keys(&self, table: Table) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let mut needed = Vec::new();
+        if table as u32 >= self.progress.table {
+            let start = if table as u32 == self.progress.table { &self.progress.key[..] } else { &[] };
+            needed.push((start.to_vec(), LAST_KEY.to_vec()));
+        }
+        for (group, machine) in &self.progress.damaged {
+            let Some(view) = self.view(GroupId(*group)) else { return vec![(Vec::new(), LAST_KEY.to_vec())] };
+            let holes = machine.holes.list.iter().filter(|hole| hole.range.table() == table);
+            needed.extend(holes.map(|hole| view.keys(hole.range.span())));
+        }
+        needed
+    }
+
+    /// Copies the rows, and puts the new database in place of the damaged one. `remedy` is asked for each
+    /// machine with holes, with the problem.
+    pub fn finish(mut self, mut remedy: impl FnMut(GroupId, &str) -> Remedy) -> Result<(), Fault> {
+        self.copy_while(|| true)?;
+        let mut changes = self.copy.changes(&FAMILIES)?;
+        for generation in self.generations.values() {
+            generation::note_present(&mut changes, generation);
+        }
+        self.copy.write(changes, Durability::Memory)?;
+        if self.step_bytes.is_some() {
+            self.remove_copied_files()?;
+        }
+        for (group, machine) in &self.progress.damaged {
+            self.note_holes(GroupId(*group), &machine.holes, remedy(GroupId(*group), &machine.problem))?;
+        }
+        let Salvage { path, copy, reader, set_aside, .. } = self;
+        copy.flush(&FAMILIES)?;
+        drop((copy, reader));
         sync_parent(&path)?;
-        rename(&path, &names.find(|name| !name.exists()).expect("some number is free"))?;
+        rename(&path, &SetAside::of(&path).directory(set_aside))?;
         settle(&path)
     }
-}
 
-/// Repeats a read that has failed: an error of the disk or the memory may pass.
-fn twice<T>(read: impl Fn() -> Result<T, FileError>) -> Result<T, FileError> {
-    read().or_else(|_| read())
-}
-
-/// Completes a salvage that has moved the damaged database away, and removes any other.
-pub fn settle(path: &Path) -> Result<(), Fault> {
-    let new = path.with_extension(NEW_EXTENSION);
-    let exists = |path: &Path| path.try_exists().map_err(|e| io_fault("looking for", path, &e));
-    match (exists(&new)?, exists(path)?) {
-        (false, _) => Ok(()),
-        (true, false) => rename(&new, path),
-        (true, true) => std::fs::remove_dir_all(&new).map_err(|e| io_fault("removing", &new, &e)),
+    fn note_holes(&self, group: GroupId, holes: &Holes, remedy: Remedy) -> Result<(), Fault> {
+        let generation = self.generations.get(&group).copied().unwrap_or(Generation::first(group));
+        let placeholder = |index| -> Change {
+            let applied_state = AppliedState { index, ..AppliedState::default() };
+            (Table::Head, AppliedState::KEY.into(), Some(applied_state.encode().to_vec()))
+        };
+        let mut changes = self.copy.changes(&FAMILIES)?;
+        let rows = match remedy {
+            Remedy::Replay => {
+                delete_rows(&self.copy, &mut changes, &generation);
+                vec![placeholder(Index(0))]
+            }
+            Remedy::Halt(record, index) => {
+                let mut holes = holes.clone();
+                let mut rows = vec![(Table::Head, HALTED_KEY.into(), Some(record))];
+                match self.view(group).filter(|_| holes.of_head().is_none()) {
+                    Some(view) => holes.inherit(&view)?,
+                    None => {
+                        // The missing row may be one that disqualifies the others.
+                        changes.delete_range(family(Table::Head), generation.start(), &generation.end());
+                        holes.remove(&KeyRange::whole(Table::Head));
+                        holes.add(KeyRange::whole(Table::Head), self.set_aside);
+                        rows.push(placeholder(index));
+                    }
+                }
+                [rows, holes.changes()].concat()
+            }
+        };
+        for (table, key, value) in rows {
+            changes.put(family(table), &generation.key(&key), &value.expect("there are holes"));
+        }
+        self.copy.write(changes, Durability::Memory)
     }
 }
 
-/// The bytes that the disk lacks for a salvage. It takes a copy, and a quarter more for compactions.
-pub fn missing_bytes(path: &Path) -> u64 {
+fn go_on(_key: &[u8], _value: &[u8]) -> ControlFlow<()> {
+    ControlFlow::Continue(())
+}
+
+/// The files of one family that no scan of the `needed` ranges opens. A scan opens all files of the first
+/// level, and in the others also the neighbours of its range.
+fn unneeded<'a>(files: &[&'a TableFile], needed: &[(Vec<u8>, Vec<u8>)]) -> Vec<&'a TableFile> {
+    let mut unneeded = Vec::new();
+    for level in files.chunk_by(|one, other| one.level == other.level) {
+        let opened = Vec::from_iter(needed.iter().map(|(start, end)| match level[0].level {
+            0 => 0..level.len(),
+            _ => {
+                let first = level.partition_point(|file| file.last_key < *start);
+                first.saturating_sub(1)..level.partition_point(|file| file.first_key < *end) + 1
+            }
+        }));
+        let is_opened = |at: &usize| opened.iter().any(|files| files.contains(at));
+        unneeded.extend((0..level.len()).filter(|at| !is_opened(at)).map(|at| level[at]));
+    }
+    unneeded
+}
+
+fn step_bytes(path: &Path, space: DiskSpace, is_resumed: bool) -> Option<u64> {
+    let has_room = space.free_bytes >= directory_bytes(path) + space.total_bytes / SPARE_SHARE;
+    (is_resumed || !has_room).then(|| (space.free_bytes / 16).clamp(STEP_BYTES_MIN, STEP_BYTES_MAX))
+}
+
+fn directory_bytes(path: &Path) -> u64 {
     let files = std::fs::read_dir(path).into_iter().flatten().flatten();
-    let bytes: u64 = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
-    DiskSpace::of(path).map_or(0, |space| (bytes + bytes / 4).saturating_sub(space.free_bytes))
+    files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
 }
 
-/// The damaged databases that salvages have moved away.
-pub fn damaged_copies(path: &Path) -> Vec<PathBuf> {
-    let start = path.with_extension(DAMAGED_EXTENSION).to_string_lossy().into_owned();
-    let is_copy = |other: &PathBuf| {
-        other.to_string_lossy().strip_prefix(&start).is_some_and(|number| number.parse::<u64>().is_ok())
+fn read_progress(path: &Path) -> Result<Option<Progress>, Fault> {
+    let path = path.with_extension(NEW_EXTENSION).join(PROGRESS_FILE);
+    match std::fs::read(&path) {
+        Ok(bytes) => {
+            Progress::decode(&bytes[..]).map(Some).map_err(|e| io_fault("reading", &path, &e.into()))
+        }
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(e) => Err(io_fault("reading", &path, &e)),
+    }
+}
+
+/// Whether a salvage has begun to remove files. Only another salvage can open the database then.
+pub fn is_interrupted(path: &Path) -> Result<bool, Fault> {
+    Ok(read_progress(path)?.is_some())
+}
+
+/// Completes a salvage that has moved the damaged database away, and undoes one that has removed no file.
+pub fn settle(path: &Path) -> Result<(), Fault> {
+    let exists = |path: &Path| path.try_exists().map_err(|e| io_fault("looking for", path, &e));
+    for new in [NEW_EXTENSION, FORMER_NEW_EXTENSION].map(|extension| path.with_extension(extension)) {
+        if !exists(&new)? {
+            continue;
+        }
+        if !exists(path)? {
+            rename(&new, path)?;
+        } else if !exists(&new.join(PROGRESS_FILE))? {
+            std::fs::remove_dir_all(&new).map_err(|e| io_fault("removing", &new, &e))?;
+        }
+    }
+    remove_if_there(&path.join(PROGRESS_FILE)).map_err(|e| io_fault("tidying", path, &e))
+}
+
+/// The bytes that the disk lacks for a salvage of a database with these files.
+pub(super) fn missing_bytes_for(path: &Path, files: &[TableFile]) -> u64 {
+    // The rows of these files exist twice at some moment: the first level, and three files of each other.
+    let doubled_in_level = |level: &[TableFile]| {
+        let bytes = level.iter().map(|file| file.bytes);
+        let all: u64 = bytes.clone().sum();
+        if level[0].level == 0 { all } else { all.min(3 * bytes.max().unwrap_or(0)) }
     };
-    let entries = path.parent().into_iter().flat_map(std::fs::read_dir).flatten().flatten();
-    entries.map(|entry| entry.path()).filter(is_copy).collect()
+    let doubled_in_family = |family: &[TableFile]| {
+        family.chunk_by(|one, other| one.level == other.level).map(doubled_in_level).sum::<u64>()
+    };
+    let bytes = files.chunk_by(|one, other| one.family == other.family).map(doubled_in_family).max();
+    let needed_bytes = bytes.unwrap_or(0) / 8 * 9 + 4 * STEP_BYTES_MIN;
+    DiskSpace::of(path).map_or(0, |space| needed_bytes.saturating_sub(space.free_bytes))
 }
 
-/// Removes the [`damaged_copies`]. No machine may have its last rows there.
-pub fn remove_damaged(path: &Path) -> Result<(), Fault> {
-    let remove = |copy: &PathBuf| std::fs::remove_dir_all(copy).map_err(|e| io_fault("removing", copy, &e));
-    damaged_copies(path).iter().try_for_each(remove)
-}
-
-/// Leaves the [`damaged_copies`] to the operator, under names that end with `.kept`.
-pub fn keep_damaged(path: &Path) -> Result<(), Fault> {
-    damaged_copies(path)
-        .iter()
-        .try_for_each(|copy| rename(copy, Path::new(&format!("{}.kept", copy.display()))))
-}
-
-fn rename(from: &Path, to: &Path) -> Result<(), Fault> {
-    std::fs::rename(from, to).map_err(|e| io_fault("moving", from, &e))?;
-    sync_parent(to)
-}
-
-fn sync_parent(path: &Path) -> Result<(), Fault> {
-    path.parent().map_or(Ok(()), sync_directory).map_err(|e| io_fault("syncing the parent of", path, &e))
+/// The bytes that the disk lacks for a salvage of a database that is not running.
+pub fn missing_bytes(path: &Path) -> u64 {
+    let files = FileReader::of_closed(path, &FAMILIES).and_then(|reader| reader.table_files());
+    missing_bytes_for(path, &files.unwrap_or_default())
 }

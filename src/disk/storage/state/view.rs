@@ -119,7 +119,9 @@ impl View for MachineView {
     fn scan(&self, table: Table, span: Span, direction: Direction, visit: &mut Visitor) -> Result<(), Fault> {
         let scan = TableScan { table, span, direction, cache: true };
         match self {
-            MachineView::Latest(rows) => scan.run(&rows.clone().snapshot(), visit),
+            MachineView::Latest(rows) => scan
+                .run(&rows.clone().snapshot(), visit)
+                .map_err(|why| rows.buffers.db().stop_after_read(why)),
             MachineView::Pinned(snapshot) => scan.run(snapshot, visit),
         }
     }

@@ -28,7 +28,7 @@ use crate::storage::directory::Directory;
 use crate::storage::log::{LogDb, LogThread};
 use crate::storage::modules::Modules;
 use crate::storage::snapshot::{Header, Kind, Snapshots};
-use crate::storage::state::salvage;
+use crate::storage::state::set_aside::SetAside;
 use crate::storage::state::{StateDb, StateSizes};
 use crate::time::{self, Clock};
 use crate::wasm::validate;
@@ -189,7 +189,7 @@ impl Recovery {
     /// Makes the node a cluster of its own. This cannot be undone.
     pub fn recover(mut self) -> Result<(), Error> {
         self.directory.mark_unfinished("its recovery was interrupted: run `statehouse recover` again")?;
-        salvage::keep_damaged(&self.directory.state())?;
+        SetAside::of(&self.directory.state()).keep()?;
         self.directory.begin_new_cluster(time::seed(), FOUNDER.0)?;
         let mut writes = vec![self.stage_catalog()?];
         let fork = Batch::compacting_fork(Clock::start().now().wall_ms, self.kv_modules);
@@ -259,8 +259,10 @@ fn surviving(
     let applied_state: AppliedState = found.heads.get(&group).copied().unwrap_or_default();
     let log = found.logs.get(&group).filter(|_| !record.restoring && found.broken(group).is_none());
     let log = log.ok_or(INCOMPLETE)?;
-    if found.halted.get(&group).is_some_and(|record| record.is_damaged) && applied_state.module.is_none() {
-        return Err("its state on this node is damaged; the files stay in `state.damaged-*`");
+    if found.salvaged.contains(&group) {
+        return Err(
+            "its state on this node is damaged; a copy of the data directory keeps its readable rows",
+        );
     }
     let entries = log.entries.iter().filter(|entry| entry.kind == EntryKind::Batch && !entry.data.is_empty());
     let mut batches = entries.filter_map(|entry| Batch::read(entry.data.clone()).ok());

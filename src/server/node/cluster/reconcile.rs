@@ -304,8 +304,7 @@ impl Reconciler {
     ) -> Result<OpenMachine, Error> {
         if let Some(why) = self.startup_state.lock().broken(record.group()) {
             return Err(Error::Damaged(format!(
-                "the state of the machine {:?} is incomplete on this node: {why}. {REPAIR}; or delete the \
-                 machine",
+                "the state of the machine {:?} is incomplete on this node: {why}. {REPAIR}",
                 record.name
             )));
         }

@@ -248,6 +248,7 @@ impl NodeParts {
             RpcMethod::LeaderMoves(()) => Ok(RpcResult::LeaderMoves(self.balancer.leader_moves_here())),
             RpcMethod::Vitals(()) => Ok(RpcResult::Vitals(self.supervision.vitals_here())),
             RpcMethod::Scrub(group) => self.healer.scrub_here(GroupId(group)).await.map(RpcResult::Done),
+            RpcMethod::Repair(query) => self.healer.donate(from, *query).await,
             RpcMethod::PreviewRewind(group) => self.supervision.preview_rewind_here(GroupId(group)).await,
             RpcMethod::DiskAlarm(level) => Ok(self.take_disk_alarm(from, level)),
             RpcMethod::Transfer(Transfer { group, to }) => {

@@ -1,6 +1,5 @@
 //! The methods of [`Node`] for its status, health and metrics.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +10,7 @@ use crate::messages::{HealthCheck, NodeOverview, NodeReport, NodeStatus, Replica
 use crate::node::ClusterClock;
 use crate::node::module_cache::builtin;
 use crate::node::modules::DAMAGED_CODE;
-use crate::storage::damage::DamageRecord;
-use crate::storage::state::salvage;
+use crate::storage::damage::{NEXT_START, is_read_error};
 use crate::tls::TlsServer;
 
 /// Status, health and metrics.
@@ -77,17 +75,11 @@ impl Node {
         &self.parts.base.context.cluster_clock
     }
 
-    /// Whether the next start on this data directory salvages a damaged state.
+    /// Whether another start can end the fault with this text: a damaged state or compiled code, or a read
+    /// error.
     #[doc(hidden)]
-    pub fn needs_salvage(data_dir: &Path) -> bool {
-        let path = data_dir.join("state");
-        matches!(DamageRecord::of(&path).read(), Ok(Some(_))) && salvage::missing_bytes(&path) == 0
-    }
-
-    /// Whether a node has stopped with this text because its compiled code is damaged.
-    #[doc(hidden)]
-    pub fn needs_compilation(fault: &str) -> bool {
-        fault.contains(DAMAGED_CODE)
+    pub fn heals_at_start(fault: &str) -> bool {
+        fault.contains(NEXT_START) || fault.contains(DAMAGED_CODE) || is_read_error(fault)
     }
 
     /// The nodes whose disk is full, as far as they can reach this one.

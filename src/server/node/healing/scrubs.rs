@@ -8,13 +8,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use super::Healer;
+use super::{Healer, ROUND};
 use crate::error::Error;
-use crate::id::{ClusterVersion, Digest, GroupId};
+use crate::id::{ClusterVersion, Digest, GroupId, Index};
 use crate::node::background;
 use crate::node::replica::halt_record::HaltRecord;
 use crate::node::rpc::RpcMethod;
-use crate::storage::damage::DamageRecord;
+use crate::storage::damage::is_read_error;
 use crate::storage::scrub::Scrub;
 
 /// The rate in the background.
@@ -65,10 +65,28 @@ impl Healer {
         for group in resident {
             pace(self.scrub_snapshot(group).await?).await;
         }
-        let problem = self.finish(Scrub::of_log(&self.directory.log()), true).await?;
-        self.context.damage.lock().log =
-            problem.inspect(|problem| tracing::error!(problem, "the log is damaged"));
-        Ok(())
+        loop {
+            let problem = self.finish(self.context.log_reader.scrub(), true).await?;
+            let may_pass = problem.as_deref().is_some_and(is_read_error);
+            self.context.damage.lock().log =
+                problem.inspect(|problem| tracing::error!(problem, "the log cannot be read"));
+            if !may_pass {
+                return Ok(());
+            }
+            sleep(FIRST_PAUSE).await;
+        }
+    }
+
+    /// Whether another replica that serves has just read all of its files of a machine.
+    pub(super) async fn is_whole_elsewhere(&self, group: GroupId) -> bool {
+        let donors = self.find_donors(group, Index(0)).await;
+        let serving = donors.pinned.iter().filter(|donor| donor.is_serving).map(|donor| donor.node);
+        for node in Vec::from_iter(serving.chain(donors.silent.iter().copied())) {
+            if self.router.ask(node, RpcMethod::Scrub(group.0), SCRUB_TIMEOUT).await.is_ok() {
+                return true;
+            }
+        }
+        false
     }
 
     /// Has all replicas of a machine check their files. Returns the problems by the ids of their nodes.
@@ -96,15 +114,17 @@ impl Healer {
     /// Checks the files of this node's replica at once.
     pub async fn scrub_here(self: &Arc<Self>, group: GroupId) -> Result<(), Error> {
         let closed = || Error::Unavailable("the replica is not open on its node".into());
-        let module = self.registry.by_group(group).ok_or_else(closed)?.module;
-        self.modules.check_code(module).await?;
-        self.scrub_module(module).await?;
-        let of_module = self.module_cache.damaged().remove(&module);
+        let mut of_module = None;
+        if group != GroupId::CATALOG {
+            let module = self.registry.by_group(group).ok_or_else(closed)?.module;
+            self.modules.check_code(module).await?;
+            self.scrub_module(module).await?;
+            of_module = self.module_cache.damaged().remove(&module);
+        }
         self.scrub_snapshot(group).await?;
         let mut known = self.context.damage.lock().clone();
         let of_state = self.scrub_state(Some(group)).await?;
-        let of_state =
-            of_state.map(|problem| format!("its state is damaged, and the node will salvage it: {problem}"));
+        let of_state = of_state.map(|problem| format!("its state is damaged: {problem}"));
         let problem =
             of_state.or(of_module).or(known.replicas.remove(&group)).or(known.snapshots.remove(&group));
         problem.map_or(Ok(()), |problem| Err(Error::Damaged(problem)))
@@ -115,22 +135,27 @@ impl Healer {
         let Some(problem) = self.finish(self.context.state.scrub(group), group.is_none()).await? else {
             return Ok(None);
         };
-        tracing::error!(problem, "the state database is damaged");
-        let (record, text) = (DamageRecord::of(&self.directory.state()), problem.clone());
-        background::blocking("recording damage", move || record.write(&text)).await??;
-        self.context.damage.lock().state = Some(problem.clone());
+        self.note_damaged_state(problem.clone());
         Ok(Some(problem))
     }
 
-    /// Returns the first damage of a pass.
+    /// Returns the first damage of a pass that a second reading confirms.
     async fn finish(&self, mut scrub: Scrub, is_paced: bool) -> Result<Option<String>, Error> {
+        let mut has_failed = false;
         loop {
             drop(self.lifecycle.enter()?);
-            let advance = move || scrub.advance(SLICE_BYTES).map(|()| scrub);
-            scrub = match background::run_at_normal_priority("scrub", advance).await? {
-                Err(Error::Damaged(problem)) => return Ok(Some(problem)),
+            let advance = move || (scrub.advance(SLICE_BYTES), scrub);
+            let advanced;
+            (advanced, scrub) = background::run_at_normal_priority("scrub", advance).await?;
+            match advanced {
+                Err(Error::Damaged(problem)) if has_failed => return Ok(Some(problem)),
+                Err(Error::Damaged(_)) => {
+                    has_failed = true;
+                    sleep(ROUND).await;
+                    continue;
+                }
                 advanced => advanced?,
-            };
+            }
             if scrub.is_done() {
                 return Ok(None);
             }
@@ -152,30 +177,31 @@ impl Healer {
     /// Checks the snapshot of a resident machine, and records its damage. Returns its size.
     async fn scrub_snapshot(self: &Arc<Self>, group: GroupId) -> Result<u64, Error> {
         let (_inside, context) = (self.lifecycle.enter()?, self.context.clone());
-        let check = move || {
-            let snapshots = &context.snapshots;
-            let Some(index) = snapshots.latest(group)? else { return Ok(0) };
-            match snapshots.read(group, index).and_then(|reader| reader.verify()) {
-                Err(why) if snapshots.latest(group)? == Some(index) => Err(why),
-                _ => Ok(snapshots.file_bytes(group, index)),
-            }
-        };
+        let check = move || context.snapshots.verify_latest(group);
         match background::blocking("checking a snapshot", check).await? {
-            Err(Error::Damaged(problem)) => self.note_damaged_snapshot(group, problem).await.map(|()| 0),
+            Err(Error::Damaged(problem)) => {
+                self.context.damage.lock().note_snapshot(group, problem);
+                Ok(0)
+            }
             checked => checked.inspect(|_| drop(self.context.damage.lock().snapshots.remove(&group))),
         }
     }
 
-    async fn note_damaged_snapshot(&self, group: GroupId, problem: String) -> Result<(), Error> {
-        let Some((replica, status)) =
-            self.registry.replica_of(group).zip(self.router.group_status(group).await)
-        else {
+    /// Halts a resident machine whose snapshot is still damaged, so that it takes the leader's. Its running
+    /// instance may be the last copy of the state, so another replica must be whole.
+    pub(super) async fn replace_snapshot(
+        self: &Arc<Self>,
+        group: GroupId,
+        problem: String,
+    ) -> Result<(), Error> {
+        self.scrub_snapshot(group).await?;
+        let Some(replica) = self.registry.replica_of(group).filter(|replica| !replica.is_damaged()) else {
+            self.context.damage.lock().snapshots.remove(&group);
             return Ok(());
         };
-        tracing::error!(%group, problem, "a snapshot is damaged");
-        // Its running instance may be the last copy of the state.
-        if replica.halted().is_none() && self.router.ready_voter(&status).await.is_none() {
-            self.context.damage.lock().snapshots.insert(group, problem);
+        let is_damaged = self.context.damage.lock().snapshots.contains_key(&group);
+        if !is_damaged || replica.halted().is_none() && !self.is_whole_elsewhere(group).await {
+            sleep(FIRST_PAUSE).await;
             return Ok(());
         }
         let (record, context) = (HaltRecord::damaged(&problem), self.context.clone());

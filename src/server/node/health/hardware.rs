@@ -1,18 +1,15 @@
-//! The checks of the disk's speed and contents, of the links, and of the machines' times.
+//! The checks of the disk's speed, of the links, and of the machines' times.
 
 use std::time::Duration;
 
-use indicatif::{HumanBytes, HumanDuration};
+use indicatif::HumanDuration;
 
 use super::{Health, Problem, listed};
-use crate::error::{Error, REPAIR};
-use crate::id::GroupId;
+use crate::error::Error;
 use crate::messages::HealthCheck;
 use crate::node::cluster_clock::{MACHINE_OFFSET_MS_MAX, STEP_HOLD_MS};
-use crate::node::replica::damage::RESTORE;
 use crate::node::vitals::{LONG_SYNCS_MIN, SLOW_SYNC_MS, STALLED_MS};
 use crate::storage::log::DiskSpeed;
-use crate::storage::state::salvage;
 
 /// A disk that takes longer for a synced write on average causes a warning.
 const LOG_WRITE_MS_MAX: u64 = 50;
@@ -50,41 +47,6 @@ impl Health {
             return None;
         };
         Some(Problem::Warning(format!("{problem}: give the node an SSD of its own")))
-    }
-
-    pub(super) fn damage(&self) -> Option<Problem> {
-        let (mut damage, path, catalog) =
-            (self.context.damage.lock().clone(), self.directory.state(), self.catalog.load());
-        let name =
-            |group: &GroupId| catalog.machine_of(*group).map_or("the catalog", |it| &it.name).to_owned();
-        // During a start, the catalog has machines whose replicas are not open yet.
-        let exists = |group| self.registry.replica_of(group).is_some() || catalog.machine_of(group).is_some();
-        damage.replicas.retain(|group, _| exists(*group));
-        let mut problems = Vec::from_iter(self.module_cache.damaged().into_values().take(1));
-        problems.extend(damage.log.map(|problem| format!("the log is damaged ({problem}). {REPAIR}")));
-        problems.extend(damage.state.map(|problem| {
-            let missing_bytes = salvage::missing_bytes(&path);
-            if missing_bytes == 0 && catalog.nodes.len() == 1 {
-                return format!(
-                    "the state is damaged ({problem}). Back up the intact machines, and restart the node. \
-                     For each machine that fails `statehouse machine verify`, run {RESTORE}"
-                );
-            }
-            let condition = match missing_bytes {
-                0 => "the other nodes can do without it".to_owned(),
-                bytes => format!("{} more are free on its disk", HumanBytes(bytes)),
-            };
-            format!("the state is damaged ({problem}): the node restarts and heals once {condition}")
-        }));
-        if let Some((names, first)) =
-            listed(damage.replicas.keys().map(name).collect()).zip(damage.replicas.values().next())
-        {
-            problems.push(format!("{names}: {first}"));
-        }
-        problems.extend(damage.snapshots.iter().take(1).map(|(group, problem)| {
-            format!("{} cannot start again ({problem}): run {RESTORE}", name(group))
-        }));
-        (!problems.is_empty()).then(|| Problem::Failure(problems.join(". Also, ")))
     }
 
     pub(super) fn unreachable_peers(&self) -> Option<Problem> {

@@ -29,7 +29,7 @@ use crate::id::{ClusterVersion, GroupId, NodeId, ReplicaId};
 use crate::machine::environment;
 use crate::machine::quota::Quota;
 use crate::machine::stored::Stored;
-use crate::machine::view::View;
+use crate::machine::view::{MemoryView, View};
 use crate::raft::Input;
 use crate::storage::directory::{Contact, Directory, FormatUpgrade};
 
@@ -167,13 +167,16 @@ pub(in crate::node) fn open(
     found: &mut StartupState,
 ) -> Result<(LocalCatalog, Catalog), Fault> {
     let view = context.state.view(GroupId::CATALOG);
-    let known = Catalog::load(&*view)?;
+    // A catalog with holes counts as empty until they are filled.
+    let no_rows = MemoryView::default();
+    let rows: &dyn View = if found.salvaged.contains(&GroupId::CATALOG) { &no_rows } else { &*view };
+    let known = Catalog::load(rows)?;
     let format_upgrade = directory.format_upgrade();
     enter_version(known.version(), format_upgrade.as_ref(), &context.raft_loop)?;
     let catalog = Arc::new(ArcSwap::from_pointee(known));
     let catalog_changes = Arc::new(watch::Sender::new(0));
     let rules_changes = Arc::new(watch::Sender::new(catalog.load().rules.settings.revision));
-    let foreseen = foreseen(found, &*view)?;
+    let foreseen = foreseen(found, rows)?;
     let contacts = directory.identity().map_or(&[][..], |identity| &identity.contacts);
     let replica = ReplicaStart {
         group: GroupId::CATALOG,

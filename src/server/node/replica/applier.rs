@@ -5,6 +5,7 @@
 //! apply an entry halts with the reason, and never skips ahead.
 
 mod halt;
+mod repair;
 mod speculation;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use tracing::Span;
 
+pub use self::repair::Repair;
 use self::speculation::Speculation;
 use super::calls;
 use super::crash_reasons::is_crash;

@@ -169,7 +169,7 @@ impl NodeContext {
 
     /// Stops serving, because this computer failed. Only the first failure is recorded.
     pub fn fail(&self, fault: Fault) {
-        record_failure(&self.failure, &self.raft_loop, fault);
+        record_failure(&self.failure, &self.raft_loop, self.state.stop_if_bad_read(fault));
     }
 
     /// Whether the node is stopping and interrupts guests. A call that then ends as a fault says nothing

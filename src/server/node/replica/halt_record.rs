@@ -3,7 +3,7 @@
 use prost::Message;
 
 use super::HaltEnd;
-use super::damage::{DAMAGED, RESTORE};
+use super::damage::DAMAGED;
 use crate::messages::divergence::Explanation;
 use crate::node::replica::consistency_check::HashMismatch;
 
@@ -19,7 +19,7 @@ pub struct HaltRecord {
     /// Where the replica diverged, once that is known.
     #[prost(message, optional, tag = "3")]
     pub explanation: Option<Explanation>,
-    /// Whether the disk has damaged the state. Its rows may be gone.
+    /// Whether the disk has damaged the state. Some or all of its rows may be missing.
     #[prost(bool, tag = "4")]
     pub is_damaged: bool,
 }
@@ -38,8 +38,8 @@ impl HaltRecord {
     /// The record of a replica with a damaged file, which `problem` names.
     pub fn damaged(problem: &str) -> HaltRecord {
         let why = format!(
-            "{DAMAGED} ({problem}). The node takes a fresh copy from another replica. If there is \
-             none, run {RESTORE}"
+            "{DAMAGED} ({problem}). The node repairs it from its own files or from other replicas, and \
+             `statehouse doctor` reports the attempts"
         );
         HaltRecord { is_damaged: true, ..HaltRecord::new(&why) }
     }

@@ -14,6 +14,7 @@ use crate::id::{GroupId, Index, LogTime, NodeId, ReplicaId, Term};
 use crate::machine::batch::{AppliedState, Batch};
 use crate::raft::{GroupStart, Input};
 use crate::storage::snapshot::Snapshots;
+use crate::storage::state::holes::Holes;
 use crate::storage::state::{self, StateDb};
 use crate::time;
 use crate::watch::{Bounds, Hub};
@@ -33,6 +34,8 @@ pub struct StartupState {
     pub(in crate::node) broken: BTreeMap<GroupId, String>,
     /// Halt records of machines whose state cannot be trusted.
     pub(in crate::node) halted: BTreeMap<GroupId, HaltRecord>,
+    /// Those of them that a salvage has left without some or all of their rows.
+    pub(in crate::node) salvaged: BTreeSet<GroupId>,
 }
 
 impl StartupState {
@@ -44,7 +47,13 @@ impl StartupState {
         snapshots: &Snapshots,
     ) -> Result<StartupState, Error> {
         let halted = opened.halted.iter().map(|(group, note)| (*group, HaltRecord::read(note))).collect();
-        let mut found = StartupState { logs, heads: opened.heads, broken: BTreeMap::new(), halted };
+        let mut found = StartupState { logs, heads: opened.heads, halted, ..StartupState::default() };
+        for (group, record) in &found.halted {
+            let is_empty = found.heads.get(group).is_none_or(|head| head.module.is_none());
+            if record.is_damaged && (is_empty || Holes::read(&*state.view(*group))?.is_some()) {
+                found.salvaged.insert(*group);
+            }
+        }
         recovery::finish(state, snapshots, &opened.interrupted, &mut found)?;
         Ok(found)
     }
@@ -77,6 +86,7 @@ impl StartupState {
         self.take(group);
         self.broken.remove(&group);
         self.halted.remove(&group);
+        self.salvaged.remove(&group);
     }
 
     /// Removes and returns the log and the applied state of a group.

@@ -31,10 +31,11 @@ pub fn finish(
     // Only a snapshot that was to replace a state whose log is good, at a reseed, is ahead of the state.
     for (group, index) in snapshots.list_all()? {
         let Some(head) = found.heads.get(&group) else { continue };
-        // A salvage has emptied the rows of a resident machine, and its own snapshot has them.
-        let is_emptied = head.module.is_none() && found.halted.get(&group).is_some_and(|it| it.is_damaged);
+        // A salvage has lost rows of a resident machine, and its own snapshot has them.
+        let lacks_rows = found.salvaged.contains(&group);
+        let has_log = found.logs.get(&group).is_some_and(|log| log.start.0 <= index);
         let is_intact = || snapshots.read(group, index).and_then(|reader| reader.verify()).is_ok();
-        let is_due = if is_emptied { head.index <= index && is_intact() } else { head.index < index };
+        let is_due = if lacks_rows { has_log && is_intact() } else { head.index < index };
         if is_due {
             due.insert(group, index);
         }
@@ -54,6 +55,7 @@ pub fn finish(
                     during the install");
                 found.heads.insert(group, header.head);
                 found.halted.remove(&group);
+                found.salvaged.remove(&group);
                 if header.kind == Kind::Stored {
                     snapshots.remove_all(group)?;
                 }

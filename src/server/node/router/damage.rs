@@ -25,13 +25,16 @@ impl Router {
     /// Fails if every replica of a machine reports that it is damaged.
     pub(super) async fn check_damage(&self, group: GroupId) -> Result<(), Error> {
         let Some(record) = self.catalog.load().shared_machine_of(group).cloned() else { return Ok(()) };
+        if record.replicas.len() > 1 && self.context.damage.lock().is_under_repair(group) {
+            return Ok(());
+        }
         let reports = join_all(record.replicas.iter().map(|it| self.is_damaged_on(it.node(), group))).await;
         if reports.contains(&false) {
             return Ok(());
         }
         Err(Error::FailedPrecondition(format!(
-            "every replica of the machine {:?} is damaged, and `statehouse doctor` names the files: run \
-             {RESTORE}",
+            "every replica of the machine {:?} is damaged, and `statehouse doctor` names the files. If their \
+             repair fails, {RESTORE}",
             record.name
         )))
     }

@@ -8,6 +8,7 @@ mod log_ends;
 mod modules;
 mod outbox;
 mod rehearsal;
+mod repair;
 mod replay;
 mod rewind;
 mod tables;
@@ -26,6 +27,7 @@ pub use self::log_ends::{LogEnds, Quorums};
 pub use self::modules::{ModuleFinding, ModuleFindings, ModuleSurvey, SurveyStage};
 pub use self::outbox::{EntryQuery, OutboxAnswer, OutboxPart, OutboxQuery, SweepQuery};
 pub use self::rehearsal::{RehearsalAnswer, RehearsalCall, RehearsalOrder, RehearsalPoll, RehearsalStep};
+pub use self::repair::{RepairAnswer, RepairQuery};
 pub use self::replay::{ReplayAnswer, ReplayQuery};
 pub use self::rewind::RewindEffects;
 pub use self::tables::{TablesAnswer, TablesCall, TablesQuery};
@@ -67,7 +69,7 @@ pub struct RpcRequest {
     #[prost(
         oneof = "RpcMethod",
         tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,20,21,22,23,24,25,26,27,28,29,\
-            40,41,43,45,46,47,48,49,50"
+            40,41,43,45,46,47,48,49,50,51"
     )]
     pub question: Option<RpcMethod>,
 }
@@ -184,6 +186,10 @@ pub enum RpcMethod {
     /// Check the checksums of this group's replica.
     #[prost(uint64, tag = "48")]
     Scrub(u64),
+    /// Pin the state of a replica for a damaged one, or read its rows. For nodes that support cluster version
+    /// 11.
+    #[prost(message, tag = "51")]
+    Repair(Box<RepairQuery>),
     /// Describe a rewind of this group's machine.
     #[prost(uint64, tag = "49")]
     PreviewRewind(u64),
@@ -440,7 +446,7 @@ pub struct RpcResponse {
     /// The result; `None` if a newer version sent one that is not known here.
     #[prost(
         oneof = "RpcResult",
-        tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,40,41,43,45,46,47,49"
+        tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,40,41,43,45,46,47,49,51"
     )]
     pub answer: Option<RpcResult>,
 }
@@ -523,6 +529,9 @@ pub enum RpcResult {
     /// The answer to a probe.
     #[prost(message, tag = "47")]
     Vitals(NodeVitals),
+    /// A pinned state, or some of its rows.
+    #[prost(message, tag = "51")]
+    Repair(Box<RepairAnswer>),
     /// The effects of a rewind.
     #[prost(message, tag = "49")]
     Rewind(RewindEffects),

@@ -58,7 +58,14 @@ impl Snapshotter {
             // The machine was deleted meanwhile, and its log with it: the failed read says nothing about the
             // disk.
             Err(Error::Fault(_)) if parts.replica.halted().is_some() => Ok(()),
-            Err(Error::Fault(fault)) => Err(fault),
+            Err(Error::Fault(fault)) => {
+                // A new snapshot is built from the last one. The node's healing takes over from here.
+                let Err(Error::Damaged(problem)) = self.context.snapshots.verify_latest(group) else {
+                    return Err(fault);
+                };
+                self.context.damage.lock().note_snapshot(group, problem);
+                Ok(())
+            }
             Err(why) => {
                 let name = &machine.record.name;
                 tracing::error!(machine = name, %why, "cannot save the machine: the previous snapshot stays, \

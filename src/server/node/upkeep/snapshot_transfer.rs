@@ -300,14 +300,17 @@ impl SnapshotTransfers {
 }
 
 /// Marks a group as receiving a snapshot until this is dropped, also if the sending node disconnects.
-struct IncomingSnapshotGuard<'i> {
+pub(in crate::node) struct IncomingSnapshotGuard<'i> {
     incoming: &'i Mutex<HashSet<GroupId>>,
     group: GroupId,
     kept: bool,
 }
 
 impl IncomingSnapshotGuard<'_> {
-    fn take(incoming: &Mutex<HashSet<GroupId>>, group: GroupId) -> Result<IncomingSnapshotGuard<'_>, Error> {
+    pub fn take(
+        incoming: &Mutex<HashSet<GroupId>>,
+        group: GroupId,
+    ) -> Result<IncomingSnapshotGuard<'_>, Error> {
         if !incoming.lock().insert(group) {
             return Err(Error::Unavailable(format!(
                 "group {group} is already receiving a snapshot on this node"

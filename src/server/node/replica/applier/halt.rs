@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::{Applier, ApplyError, Changed, CommittedEntry, Executor, halted_here, refuse};
 use crate::error::{Error, Fault};
-use crate::id::GroupId;
+use crate::id::{GroupId, Term};
 use crate::machine::verdicts::Verdicts;
 use crate::node::background;
 use crate::node::replica::background_tasks::BackgroundTask;
@@ -221,15 +221,25 @@ impl Applier {
             Executor::Stored(_) => context.snapshots.remove_all(self.group)?,
             Executor::Resident(_) => context.snapshots.remove_before(self.group, snapshot.index)?,
         }
+        self.serve_new_state(replica, snapshot.term, context)
+    }
+
+    /// Ends a halt after any row may have changed. `term` is that of the state's last entry.
+    pub(super) fn serve_new_state(
+        &mut self,
+        replica: &Replica,
+        term: Term,
+        context: &NodeContext,
+    ) -> Result<(), Error> {
         self.effect_history.forget();
         if let Some(on_change) = &self.on_change {
             on_change(Changed::All)?;
         }
         let runs = self.rebuild_instance(replica, context);
-        replica.calls.skip_to(snapshot.index);
-        // The snapshot may include a rewind.
-        replica.note_step(&self.applied_state, snapshot.term, &context.clock);
-        self.publish_at(replica, snapshot.term, false, Written::Everything, context);
+        replica.calls.skip_to(self.applied_state.index);
+        // The state may include a rewind.
+        replica.note_step(&self.applied_state, term, &context.clock);
+        self.publish_at(replica, term, false, Written::Everything, context);
         if runs {
             replica.serve_again();
             context.raft_loop.send(RaftRequest::Input(Input::Halted { group: self.group, halted: false }));
@@ -240,7 +250,7 @@ impl Applier {
 
     /// Applies the entries that were skipped while the machine was halted. The log has them, because it is
     /// never truncated beyond the state.
-    fn catch_up(&mut self, replica: &Replica, context: &NodeContext) -> Result<(), Error> {
+    pub(super) fn catch_up(&mut self, replica: &Replica, context: &NodeContext) -> Result<(), Error> {
         let to = std::mem::take(&mut self.passed_over);
         let mut at = self.applied_state.index;
         while at < to {
