@@ -72,6 +72,7 @@ prefixes! { IN_HEAD:
     FAILED_INPUT = b"settled/";
     REPLACING = b"replacing";
     HALTED = b"halted";
+    HOLES = b"holes";
 }
 
 /// The rows of `Table::Leases` that begin with this byte are those that no rollback of the state changes.

@@ -38,6 +38,7 @@ use super::directory::DirectoryLock;
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index};
 use crate::machine::batch::AppliedState;
+use crate::machine::prefixes;
 use crate::machine::view::{Direction, Span, Table, View};
 
 mod buffer;
@@ -59,11 +60,11 @@ const FAMILIES: [FamilyName; 5] =
     [FamilyName("head"), FamilyName("store"), FamilyName("events"), FamilyName::LEASES, generation::FAMILY];
 
 /// Key in `Table::Head` that exists only while all rows of a machine are being replaced.
-const REPLACING_KEY: &[u8] = b"replacing";
+const REPLACING_KEY: &[u8] = prefixes::REPLACING;
 
 /// Key in `Table::Head` that exists while a machine's state on this node is not trustworthy; its
 /// value is the reason. It disappears with the rows when they are replaced or dropped.
-const HALTED_KEY: &[u8] = b"halted";
+const HALTED_KEY: &[u8] = prefixes::HALTED;
 
 /// Approximate size of the files in which rows of a replacement are ingested.
 const FILE_BYTES: u64 = 64 << 20;

@@ -9,6 +9,7 @@ use super::repository::Repository;
 use super::rows::{self, END_OF_ROWS};
 use crate::error::{Error, Fault};
 use crate::machine::outbox::Accounts;
+use crate::machine::prefixes;
 use crate::machine::versions::{History, Safeguards};
 use crate::machine::view::{MemoryView, Table};
 use crate::messages::backup::SavedMachine;
@@ -39,7 +40,8 @@ impl HostRows {
         self.pending.extend_from_slice(data);
         while let Some((table, key, value)) = rows::take(&mut self.pending) {
             if table == Table::Leases as u8
-                && (Accounts::needs_row(&key) || matches!(&key[..], b"Vh" | b"Vs"))
+                && (Accounts::needs_row(&key)
+                    || matches!(&key[..], prefixes::MODULE_HISTORY | prefixes::SAFEGUARDS))
             {
                 self.view.put(Table::Leases, key.to_vec(), Some(Bytes::copy_from_slice(&value)));
             }

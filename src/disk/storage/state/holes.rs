@@ -14,11 +14,12 @@ use prost::Message;
 use super::{HALTED_KEY, REPLACING_KEY};
 use crate::error::Fault;
 use crate::machine::batch::AppliedState;
+use crate::machine::prefixes;
 use crate::machine::view::{Direction, Span, Table, View, Visitor};
 
 /// The key of [`Holes`] in `Table::Head`. The row exists only beside a halt record, so earlier releases do
 /// not serve the machine either.
-pub(super) const HOLES_KEY: &[u8] = b"holes";
+pub(super) const HOLES_KEY: &[u8] = prefixes::HOLES;
 
 /// A page ends with the row that reaches this size.
 const PAGE_BYTES: usize = 256 << 10;
