@@ -1,6 +1,7 @@
 //! Damages the files of a node, whether it runs or not.
 
 use std::fs::File;
+use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -28,6 +29,34 @@ pub fn flip_bit(path: &Path, percent: u64) {
     let (at, mut byte) = (file.metadata().expect("a file").len() * percent / 100, [0]);
     file.read_exact_at(&mut byte, at).expect("readable");
     file.write_all_at(&[byte[0] ^ 0x10], at).expect("writable");
+}
+
+/// A flipped bit in a file. The handle follows the file if a node moves it.
+pub struct FlippedBit {
+    file: File,
+    at: u64,
+    intact: u8,
+}
+
+impl FlippedBit {
+    /// Flips a bit in each table file of a node's state that has these bytes. Blocks of random bytes are
+    /// stored without compression.
+    pub fn in_tables(directory: &Path, bytes: &[u8]) -> Vec<FlippedBit> {
+        let flip = |path: PathBuf| {
+            let mut file = File::options().read(true).write(true).open(path).ok()?;
+            let mut content = Vec::new();
+            file.read_to_end(&mut content).expect("readable");
+            let at = content.windows(bytes.len()).position(|it| it[0] == bytes[0] && it == bytes)?;
+            file.write_all_at(&[content[at] ^ 0x10], at as u64).expect("writable");
+            Some(FlippedBit { file, at: at as u64, intact: content[at] })
+        };
+        files_with(&directory.join("state"), "sst").into_iter().filter_map(flip).collect()
+    }
+
+    /// Gives the bit its former value, as if only the disk's controller had been wrong.
+    pub fn flip_back(self) {
+        self.file.write_all_at(&[self.intact], self.at).expect("writable");
+    }
 }
 
 /// Changes the state hash on a stopped node, as a wrong computation would.

@@ -21,6 +21,12 @@ fn copy(from: &Path, to: &Path) {
     assert!(copied.expect("cp runs").success(), "the node's files cannot be copied");
 }
 
+fn mount_command(at: &Path, size: &str) -> Command {
+    let mut mount = Command::new("mount");
+    mount.args(["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"]).arg(at);
+    mount
+}
+
 /// A small file system in memory, unmounted when the test ends.
 pub struct SmallDisk(PathBuf);
 
@@ -28,20 +34,31 @@ impl SmallDisk {
     /// Fails if the user who runs the tests may not mount.
     pub fn mount(at: &Path, size: &str) -> SmallDisk {
         fs::create_dir_all(at).expect("a directory");
-        let mut mount = Command::new("mount");
-        let mounted = mount.args(["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"]).arg(at).output();
-        let mounted = mounted.expect("mount runs");
+        let mounted = mount_command(at, size).output().expect("mount runs");
         assert!(mounted.status.success(), "cannot mount a small disk (run this test as root): {mounted:?}");
         SmallDisk(at.to_owned())
+    }
+
+    /// Whether the user who runs the tests may mount.
+    pub fn can_mount() -> bool {
+        let at = tempfile::tempdir().expect("a temporary directory");
+        let is_mounted = mount_command(at.path(), "1m").output().is_ok_and(|done| done.status.success());
+        is_mounted.then(|| SmallDisk(at.path().to_owned())).is_some()
+    }
+
+    /// Mounts a disk with a copy of the directory's files.
+    pub fn mount_over(at: &Path, size: &str) -> SmallDisk {
+        let kept = tempfile::tempdir().expect("a temporary directory");
+        copy(at, kept.path());
+        let disk = SmallDisk::mount(at, size);
+        copy(kept.path(), at);
+        disk
     }
 
     /// Mounts a full disk of 1 GiB with a copy of the directory's files. No setting can stand in for that,
     /// because a disk with a free quarter never counts as full.
     pub fn mount_full(at: &Path) -> SmallDisk {
-        let kept = tempfile::tempdir().expect("a temporary directory");
-        copy(at, kept.path());
-        let disk = SmallDisk::mount(at, "1g");
-        copy(kept.path(), at);
+        let disk = SmallDisk::mount_over(at, "1g");
         occupy(&at.join("other"), 200 << 20);
         disk
     }
@@ -52,20 +69,27 @@ impl SmallDisk {
         (SmallDisk::mount_full(node.directory()), node.kill_and_restart(arguments))
     }
 
-    /// Unmounts a disk of [`mount_full`](Self::mount_full), and keeps the files in their place.
+    /// Unmounts the disk, and keeps the node's files in their place.
     pub fn keep_files(self) {
         let (at, kept) = (self.0.clone(), tempfile::tempdir().expect("a temporary directory"));
-        fs::remove_file(at.join("other")).expect("the disk was filled");
+        if at.join("other").exists() {
+            fs::remove_file(at.join("other")).expect("the file can be removed");
+        }
         copy(&at, kept.path());
         drop(self);
         fs::remove_dir_all(&at).expect("the former files can be removed");
         copy(kept.path(), &at);
     }
 
+    pub fn used_bytes(&self) -> u64 {
+        let disk = rustix::fs::statvfs(&self.0).expect("the disk is mounted");
+        (disk.f_blocks - disk.f_bfree) * disk.f_frsize
+    }
+
     pub fn resize(&self, size: &str) {
         let mut mount = Command::new("mount");
         let done = mount.args(["-o", &format!("remount,size={size}")]).arg(&self.0).status();
-        assert!(done.expect("mount runs").success(), "the small disk cannot be made larger");
+        assert!(done.expect("mount runs").success(), "the small disk cannot change its size");
     }
 }
 

@@ -22,7 +22,7 @@ use tempfile::TempDir;
 use super::hardware::Hardware;
 use super::links::Links;
 use crate::harness::cluster::start_all;
-use crate::harness::process::{Node, directory, program};
+use crate::harness::process::{Node, Process, directory, program};
 use crate::harness::wait::Wait;
 
 /// Timeout of every wait. Generous: the computers that run the tests are slow and busy.
@@ -59,6 +59,8 @@ struct Member {
     /// The host that other nodes use, where the proxies of `links` listen.
     advertised: String,
     zone: Option<String>,
+    /// Its configuration file, if it has other settings than the defaults.
+    config: Option<PathBuf>,
     process: Option<Node>,
     id: Option<NodeId>,
 }
@@ -98,6 +100,7 @@ impl Cluster {
             host: host(node),
             advertised: host(10 + node),
             zone: None,
+            config: None,
             process: None,
             id: None,
         };
@@ -114,6 +117,13 @@ impl Cluster {
     /// Takes effect at the node's next start.
     pub fn set_zone(&mut self, node: usize, zone: String) {
         self.members[node].zone = Some(zone);
+    }
+
+    /// Gives a node a configuration file from its next start on.
+    pub fn configure(&mut self, node: usize, settings: &str) {
+        let file = self.members[node].data.with_extension("toml");
+        std::fs::write(&file, settings).expect("writable");
+        self.members[node].config = (!settings.is_empty()).then_some(file);
     }
 
     pub fn hardware(&self) -> &Hardware {
@@ -174,22 +184,49 @@ impl Cluster {
         let member = &self.members[node];
         assert!(member.process.is_none(), "{} is already running", member.name);
         self.serve(node, &mut command);
-        let log = member.data.with_extension("log");
-        let log = std::fs::File::options().create(true).append(true).open(log).expect("writable");
-        Node::start_noting(&mut command, Stdio::from(log), |process| self.links.set_process(node, process))
+        Node::start_noting(&mut command, self.log_file(node), |process| self.links.set_process(node, process))
+    }
+
+    fn log_file(&self, node: usize) -> Stdio {
+        let log = self.members[node].data.with_extension("log");
+        std::fs::File::options().create(true).append(true).open(log).expect("writable").into()
+    }
+
+    /// Starts the nodes again that have ended by themselves, as systemd does. Does not wait until they are
+    /// ready.
+    pub fn supervise(&mut self) {
+        for node in self.running() {
+            let running = self.members[node].process.as_mut().expect("the node was started");
+            let Some(status) = running.process.0.try_wait().expect("our own child") else { continue };
+            // The unit in `deploy/systemd` gives up after these two.
+            assert!(
+                !matches!(status.code(), Some(0 | 2)),
+                "{} has ended for good: {status}",
+                self.name(node)
+            );
+            let mut command = program();
+            self.serve(node, &mut command);
+            command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(self.log_file(node));
+            let process = Process::spawn(&mut command);
+            self.links.set_process(node, process.0.id());
+            self.members[node].process.as_mut().expect("the node was started").process = process;
+        }
     }
 
     /// Adds the arguments with which a node serves to `command`.
     pub fn serve(&self, node: usize, command: &mut Command) {
         let member = &self.members[node];
         if let Some(hardware) = &self.hardware {
-            hardware.show(node, command);
+            hardware.show(node, &member.data, command);
         }
         command.args(["serve", "--json", "--name", &member.name, "--advertise", &member.advertised]);
         command.args(["--client", &self.address(node)]);
         command.args(["--peer", &format!("{}:{PEER_PORT}", member.host)]);
         command.args(["--http", &self.http_address(node)]);
         command.args(member.zone.iter().flat_map(|zone| ["--zone", zone]));
+        if let Some(config) = &member.config {
+            command.arg("--config").arg(config);
+        }
         command.arg("--data-dir").arg(&member.data);
         let others = self.with_data().into_iter().filter(|&other| other != node);
         let others: Vec<String> = others.map(|other| self.address(other)).collect();
@@ -276,6 +313,15 @@ impl Cluster {
     /// Stops a node cleanly.
     pub fn stop(&mut self, node: usize) {
         self.members[node].process.take().expect("the node is running").stop();
+    }
+
+    /// Stops nodes cleanly: signals all of them before it waits for the first.
+    pub fn stop_together(&mut self, nodes: &[usize]) {
+        nodes.iter().for_each(|&node| self.process(node).signal(Signal::TERM));
+        for &node in nodes {
+            let (code, _) = self.members[node].process.take().expect("the node is running").end();
+            assert_eq!(code, Some(0), "{} does not stop cleanly", self.name(node));
+        }
     }
 
     /// The leader of the machine, according to the running nodes: the newest term counts.

@@ -2,7 +2,7 @@
 //! webhooks and requests, while nodes fail and an operator applies the manual's remedies. The total must be
 //! exact, or differ by exactly the amount that a command has announced. No schedule may skip or repeat.
 //!
-//! A round takes each of the [`STEPS`] once, in random order. `make test` runs one round, and
+//! A round takes each of the [`STEPS`] and [`conservation::STEPS`] once. `make test` runs one round, and
 //!
 //!     make test-system SYSTEM_MINUTES=60 SYSTEM_SEED=7
 //!
@@ -17,11 +17,13 @@
 //! - `outages`, `bad_nodes`, `aging`, `freshness`, `membership`, `remedies`, `tables` and `schemas` have
 //!   steps
 //! - `trial` checks during a fault that `doctor` tells the truth, and `service` that all clients go on
+//! - `conservation` has steps that check that no remedy gives up good data
 //! - `audit` compares the machines' books with the records of the customers and the provider
 
 mod aging;
 mod audit;
 mod bad_nodes;
+mod conservation;
 mod customers;
 mod freshness;
 mod membership;
@@ -49,6 +51,7 @@ use crate::cluster::Cluster;
 use crate::hardware::Hardware;
 use crate::harness::process::{component, directory, write_file};
 use crate::harness::random::Random;
+use crate::harness::small_disk::SmallDisk;
 use crate::harness::wait::Wait;
 use crate::{alone, from_environment};
 
@@ -259,19 +262,31 @@ impl Drop for Report {
     }
 }
 
+/// The steps whose names contain one of the `parts`.
+fn select_steps(is_short: bool, parts: &str) -> Vec<Step> {
+    let mut steps = [STEPS, conservation::STEPS].concat();
+    if !is_short {
+        steps.extend([FURTHER_STEPS, conservation::FURTHER_STEPS].concat());
+    }
+    steps.retain(|(name, _)| parts.split(',').any(|part| name.contains(part)));
+    let mounts = |(name, _): &Step| name.contains(conservation::SMALL_DISK);
+    if steps.iter().any(mounts) && !SmallDisk::can_mount() {
+        eprintln!("the steps with a {} are left out: run as root to mount one", conservation::SMALL_DISK);
+        steps.retain(|step| !mounts(step));
+    }
+    steps.extend(parts.split(',').any(|part| part == FULL_DISK.0).then_some(FULL_DISK));
+    assert!(!steps.is_empty(), "SYSTEM_STEPS is {parts:?}, which selects no step");
+    steps
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_total_is_exact_or_differs_as_announced() {
     let _alone = alone().await;
     let seed = from_environment("SYSTEM_SEED").unwrap_or(SEED);
     let minutes = from_environment("SYSTEM_MINUTES").unwrap_or(0);
     let parts = std::env::var("SYSTEM_STEPS").unwrap_or_default();
-    let mut steps = STEPS.to_vec();
-    if minutes > 0 || !parts.is_empty() {
-        steps.extend(FURTHER_STEPS);
-    }
-    steps.retain(|(name, _)| parts.split(',').any(|part| name.contains(part)));
-    steps.extend(parts.split(',').any(|part| part == FULL_DISK.0).then_some(FULL_DISK));
-    assert!(!steps.is_empty(), "SYSTEM_STEPS is {parts:?}, which is part of no step's name");
+    let is_short = minutes == 0 && parts.is_empty();
+    let mut steps = select_steps(is_short, &parts);
     let command =
         format!("make test-system SYSTEM_SEED={seed} SYSTEM_MINUTES={minutes} SYSTEM_STEPS='{parts}'");
     eprintln!("{command}");
@@ -282,7 +297,9 @@ async fn the_total_is_exact_or_differs_as_announced() {
             break;
         }
         if number % steps.len() == 0 {
-            system.random.shuffle(&mut steps);
+            // The seed of `make test` keeps its meaning if the steps of conservation follow the others.
+            let shuffled = if is_short { STEPS.len() } else { steps.len() };
+            system.random.shuffle(&mut steps[..shuffled]);
         }
         if number >= steps.len() {
             tokio::time::sleep(PAUSE).await;

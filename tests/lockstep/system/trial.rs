@@ -17,6 +17,11 @@ use crate::text::{guest_text, stored};
 /// The default bound on a client's pauses. `make test` shares the computer with other tests.
 const PAUSE_SECONDS_MAX: u64 = 40;
 
+/// The longest pause that a client may see while a healthy majority exists.
+pub fn pause_bound() -> Duration {
+    Duration::from_secs(from_environment("SYSTEM_PAUSE_SECONDS").unwrap_or(PAUSE_SECONDS_MAX))
+}
+
 /// The checks that no other step leaves behind.
 const CHECKS: [&str; 7] = ["majority", "peers", "report", "machines", "halted", "disk_speed", "damage"];
 
@@ -63,12 +68,11 @@ impl Trial<'_> {
         }
         let node = choose_voter(system);
         let addresses = Vec::from_iter(running.iter().map(|&node| system.cluster.address(node)));
-        let bound =
-            Duration::from_secs(from_environment("SYSTEM_PAUSE_SECONDS").unwrap_or(PAUSE_SECONDS_MAX));
         [PULSE, KEYS]
             .iter()
             .for_each(|machine| drop(system.operator.run(&format!("machine verify {machine}"))));
-        let (witnesses, name) = (Witnesses::start(&addresses, bound), system.cluster.name(node).to_owned());
+        let witnesses = Witnesses::start(&addresses, pause_bound());
+        let name = system.cluster.name(node).to_owned();
         system.avoid(&[node]);
         let mut trial = Trial { system, witnesses, node, name, machines: vec![PULSE, KEYS] };
         trial.lead();
