@@ -66,6 +66,7 @@ pub const FURTHER_STEPS: &[Step] = &[
         states::mislead(system, Nodes::One, Comparison::ByTime)
     }),
     ("conservation: wrong leader through restarts", states::mislead_through_restarts),
+    ("conservation: wrong leader with short logs", states::mislead_with_short_logs),
     ("conservation: all clocks briefly wrong", |system| clocks::jump_briefly(system, Nodes::All)),
     ("conservation: clocks briefly wrong beside a stopped node", |system| {
         clocks::jump_briefly(system, Nodes::BesideStopped)

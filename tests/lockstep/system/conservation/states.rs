@@ -26,7 +26,8 @@ pub enum Comparison {
 
 /// The leader rewrites a balance that only it has wrong.
 pub fn mislead(system: &mut System, nodes: Nodes, comparison: Comparison) {
-    let mut drill = diverge(system, nodes);
+    let mut drill = Drill::begin(system, NODES);
+    diverge(&mut drill, nodes);
     match comparison {
         Comparison::ByVolume => compare_by_volume(&mut drill),
         Comparison::ByTime => {
@@ -37,22 +38,37 @@ pub fn mislead(system: &mut System, nodes: Nodes, comparison: Comparison) {
             drill.violations.extend((!is_found).then(|| "the quiet replicas were not compared".into()));
         }
     }
-    end(drill);
+    check(&mut drill);
+    drill.end();
 }
 
 /// The two tied nodes restart, so they forget their recent hashes. The operator follows `doctor` before the
 /// third is back.
 pub fn mislead_through_restarts(system: &mut System) {
-    let mut drill = diverge(system, Nodes::BesideStopped);
+    let mut drill = Drill::begin(system, NODES);
+    diverge(&mut drill, Nodes::BesideStopped);
     compare_by_volume(&mut drill);
     drill.restart("", |_| ());
     drill.hold(TIE);
     drill.follow_doctor();
-    end(drill);
+    check(&mut drill);
+    drill.end();
 }
 
-fn diverge(system: &mut System, nodes: Nodes) -> Drill<'_> {
+/// The stopped node falls further behind than the logs usually reach. A snapshot of the leader would give the
+/// wrong state a majority.
+pub fn mislead_with_short_logs(system: &mut System) {
     let mut drill = Drill::begin(system, NODES);
+    drill.shorten_logs(0);
+    diverge(&mut drill, Nodes::BesideStopped);
+    drill.system.operator.attempt(&format!("machine verify {VAULT} --quick"));
+    compare_by_volume(&mut drill);
+    check(&mut drill);
+    drill.restart("", |_| ());
+    drill.end();
+}
+
+fn diverge(drill: &mut Drill, nodes: Nodes) {
     let leader = drill.nodes[0];
     let group = drill.system.operator.run(&format!("machine show {VAULT}"))["group"].as_u64();
     let account = drill.vault.name(COLD[0]).to_vec();
@@ -68,7 +84,6 @@ fn diverge(system: &mut System, nodes: Nodes) -> Drill<'_> {
     drill.system.operator.run(&transfer);
     drill.strike(nodes);
     drill.vault.deposit(COLD[0]);
-    drill
 }
 
 /// A leader compares hashes after 1,000 batches, or after 2 MiB. Large commands that the guest refuses get
@@ -84,12 +99,11 @@ fn compare_by_volume(drill: &mut Drill) {
     drill.hold(TIE);
 }
 
-fn end(mut drill: Drill) {
+fn check(drill: &mut Drill) {
     drill.recover(Recovery::ByAdvice);
     let wrong = format!("--node {}", drill.system.cluster.name(drill.nodes[0]));
     if drill.followed.iter().any(|command| command.contains("reseed") && !command.contains(&wrong)) {
         drill.violations.push("`doctor` has advised the reseed of a right replica".into());
     }
     drill.check();
-    drill.end();
 }
