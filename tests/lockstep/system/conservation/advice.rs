@@ -7,7 +7,7 @@ use serde_json::Value;
 const ALSO: &str = ". Also, ";
 
 /// The words that begin another alternative.
-const ALTERNATIVES: [&str; 4] = [", or ", " or `", ". Or ", "Otherwise"];
+const ALTERNATIVES: [&str; 5] = [", or ", " or `", ". Or ", "Otherwise", "Only if"];
 
 /// The subcommands of `machine` that need its name, and those that also need a node. Advice may omit both.
 const OF_MACHINE: [&str; 5] = ["delete", "explain", "reseed", "show", "verify"];

@@ -47,7 +47,7 @@ pub fn jump_for_long(system: &mut System) {
     step_clocks(&drill, &struck, -2 * HOUR_S);
     let is_reported = drill.supervise(FOLLOWING, |drill| {
         let problems = drill.problems().unwrap_or_default();
-        problems.iter().any(|it| it["check"] == "machine_time" && it["verdict"] == "failed")
+        problems.iter().any(|it| it["verdict"] == "failed" && it.to_string().contains("machine rewind"))
     });
     assert!(is_reported, "`doctor` does not report that the machines are ahead");
     drill.conclude(Recovery::ByAdvice);
