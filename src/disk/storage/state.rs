@@ -366,6 +366,12 @@ impl StateDb {
         Table::ALL.into_iter().filter_map(wasteful).collect()
     }
 
+    /// Finds the space of the ranges that were deleted before this database was opened. Blocks.
+    #[doc(hidden)]
+    pub fn recount_deleted(&self) -> Result<(), Fault> {
+        Table::ALL.into_iter().try_for_each(|table| self.db.recount_deleted(family(table)))
+    }
+
     /// Like [`compact_deleted`](Self::compact_deleted), for one table.
     #[doc(hidden)]
     pub fn compact_table(&self, table: Table) -> Result<(), Fault> {
@@ -405,6 +411,15 @@ impl StateDb {
         let generation = self.place(group).now();
         let mut changes = self.db.changes(&FAMILIES)?;
         changes.put(family(Table::Head), &generation.key(HALTED_KEY), note);
+        self.write_unbuffered(changes)?;
+        self.flush_changed().map(drop)
+    }
+
+    /// Reverts [`note_halted`](Self::note_halted), durably.
+    #[doc(hidden)]
+    pub fn forget_halted(&self, group: GroupId) -> Result<(), Fault> {
+        let mut changes = self.db.changes(&FAMILIES)?;
+        changes.delete(family(Table::Head), &self.place(group).now().key(HALTED_KEY));
         self.write_unbuffered(changes)?;
         self.flush_changed().map(drop)
     }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile, Options, Range};
+use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile, Options, Range, ReadOptions};
 
 use super::{Changes, Db, FamilyName};
 use crate::error::Fault;
@@ -19,6 +19,9 @@ const SHORT_BACKLOG_FILES: [&str; 2] = ["5", "6"];
 /// A compaction pays if it frees this much, and one part in this many of the files that it rewrites.
 const WASTE_BYTES_MIN: u64 = 1 << 20;
 const WASTE_SHARE: u64 = 8;
+
+/// The length of the prefix that all keys of one machine share.
+const PREFIX_BYTES: usize = 8;
 
 /// Scales files and levels down on a disk of less than 16 GiB. A compaction needs free space for all that it
 /// rewrites.
@@ -56,6 +59,38 @@ impl Db {
         let bytes = self.file_bytes(family, start, end);
         *self.deleted_bytes.lock().entry(family).or_default() += bytes;
         changes.delete_range(family, start, end);
+    }
+
+    /// Measures the space of deleted ranges, which only memory remembers. RocksDB counts a range as one
+    /// deletion.
+    ///
+    /// Each deleted range of the state begins with a prefix. So it lies between the end of one live prefix
+    /// and the first live key of the next, and one seek for each machine finds all. An error does not stop
+    /// the database.
+    pub(in crate::storage) fn recount_deleted(&self, family: FamilyName) -> Result<(), Fault> {
+        let files = self.files_of(family)?;
+        if files.iter().all(|file| file.num_deletions == 0) {
+            return Ok(());
+        }
+        let mut options = ReadOptions::default();
+        options.fill_cache(false);
+        let mut rows = self.db.raw_iterator_cf_opt(self.family(family)?, options);
+        let (mut prefix, mut bytes) = (0_u64, 0);
+        loop {
+            let start = prefix.to_be_bytes();
+            rows.seek(start);
+            rows.status().map_err(|e| Fault::new(format!("reading {} failed: {e}", self.describe())))?;
+            bytes += self.file_bytes(family, &start, rows.key().unwrap_or(&[0xff; PREFIX_BYTES + 1]));
+            let live = rows.key().and_then(|key| key.first_chunk().copied()).map(u64::from_be_bytes);
+            match live.and_then(|live| live.checked_add(1)) {
+                Some(next) => prefix = next,
+                None => break,
+            }
+        }
+        let mut deleted_bytes = self.deleted_bytes.lock();
+        let known = deleted_bytes.entry(family).or_default();
+        *known = bytes.max(*known);
+        Ok(())
     }
 
     /// Whether [`compact_deleted`](Self::compact_deleted) would pay. Assumes that the largest rows were

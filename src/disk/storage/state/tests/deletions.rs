@@ -96,3 +96,33 @@ fn a_table_is_compacted_only_if_its_deletions_hold_much_space() {
     state.drop_group(GROUP).unwrap();
     assert_eq!(after(0..0, None), [Table::Store]);
 }
+
+#[test]
+fn the_space_of_deleted_ranges_is_found_again_after_a_restart() {
+    let (place, state) = new_state();
+    let value = Vec::from_iter((0..625_u32).flat_map(|part| *blake3::hash(&part.to_be_bytes()).as_bytes()));
+    for (group, table) in (1..=3).flat_map(|group| [(group, Table::Store), (group, Table::Events)]) {
+        let rows = (0..200).map(|number| (table, key(number), Some(&value)));
+        state.write(GroupId(group), rows, &applied_at(1)).unwrap();
+    }
+    state.flush().unwrap();
+    let wasteful_after_restart = |state: StateDb| {
+        state.flush().unwrap();
+        drop(state);
+        let (state, _) = open(place.path());
+        state.recount_deleted().unwrap();
+        let tables = state.wasteful_tables().unwrap();
+        tables.iter().for_each(|table| state.compact_table(*table).unwrap());
+        (state, tables)
+    };
+    state.remove_before(GROUP, Table::Events, key(2).as_bytes()).unwrap();
+    let (state, tables) = wasteful_after_restart(state);
+    assert_eq!(tables, []);
+    state.remove_before(GROUP, Table::Events, key(190).as_bytes()).unwrap();
+    let (state, tables) = wasteful_after_restart(state);
+    assert_eq!(tables, [Table::Events]);
+    state.drop_group(GroupId(2)).unwrap();
+    let (state, tables) = wasteful_after_restart(state);
+    assert_eq!(tables, [Table::Store, Table::Events]);
+    assert!(state.file_bytes(GroupId(2)) < 1 << 20 && state.file_bytes(GroupId(3)) > 7 << 20);
+}
