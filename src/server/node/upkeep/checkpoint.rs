@@ -107,7 +107,10 @@ impl Checkpointer {
             }
         }
         self.rounds = self.rounds.wrapping_add(1);
-        self.context.state.drop_replaced()?;
+        if self.context.state.drop_replaced()? {
+            // Only a flush frees all their space.
+            self.context.note_written(1);
+        }
         let now_ms = self.context.clock.now().monotonic_ms;
         if !self.laid_out && is_preallocation_due(now_ms, self.context.metrics.stages.logged_bytes()) {
             self.laid_out = true;

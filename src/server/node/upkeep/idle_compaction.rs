@@ -1,5 +1,7 @@
 //! Gives the space of deleted rows and truncated entries back while the node is quiet. RocksDB compacts only
 //! after further writes.
+//!
+//! A restart forgets what was deleted. So the first quiet round measures the state, and compacts the log.
 
 use std::sync::atomic::Ordering;
 
@@ -23,9 +25,12 @@ const LOGGED_BYTES_MIN: u64 = 32 << 20;
 #[derive(Default)]
 pub(super) struct IdleCompaction {
     due_ms: u64,
-    /// The bytes that were logged by the last round, and by the last compaction of the log.
+    /// The bytes that were logged by the last round.
     logged_bytes: u64,
-    compacted_bytes: u64,
+    /// The same by the last compaction of the log. `None` if another one is due in any case.
+    compacted_bytes: Option<u64>,
+    /// Whether the deletions from before the start were measured.
+    has_recounted: bool,
     /// The rounds in a row that have compacted the state.
     repetitions: u32,
 }
@@ -48,15 +53,24 @@ impl IdleCompaction {
     }
 
     fn compact(&mut self, context: &NodeContext, registry: &Registry) -> Result<(), Fault> {
+        if !self.has_recounted {
+            match context.state.recount_deleted() {
+                Ok(()) => self.has_recounted = true,
+                Err(why) => tracing::debug!(%why, "cannot measure the deleted rows; retrying later"),
+            }
+        }
         let tables = context.state.wasteful_tables()?;
         self.repetitions = if tables.is_empty() { 0 } else { self.repetitions + 1 };
         if !tables.is_empty() {
             registry.replicas().iter().for_each(|replica| replica.renew_view(context));
             tables.into_iter().try_for_each(|table| context.state.compact_table(table))?;
+            // The log of a deleted machine goes without further writes.
+            self.compacted_bytes = None;
         }
         let is_truncated = context.unflushed_bytes.load(Ordering::Relaxed) <= QUIET_BYTES_MAX;
-        if is_truncated && self.logged_bytes >= self.compacted_bytes + LOGGED_BYTES_MIN {
-            self.compacted_bytes = self.logged_bytes;
+        let is_due = self.compacted_bytes.is_none_or(|bytes| self.logged_bytes >= bytes + LOGGED_BYTES_MIN);
+        if is_truncated && is_due {
+            self.compacted_bytes = Some(self.logged_bytes);
             context.log.compact_deleted()?;
         }
         Ok(())

@@ -53,6 +53,8 @@ impl Removal {
     /// Deletes the state of a group that is not open here.
     pub fn remove_group(&self, group: GroupId) -> Result<(), Fault> {
         self.context.state.drop_group(group)?;
+        // Only a flush frees the space, and an idle node flushes only after a write.
+        self.context.note_written(1);
         self.context.snapshots.drop_all_staged(group)?;
         self.context.incoming.lock().remove(&group);
         self.context.snapshots.remove_all(group)
