@@ -158,7 +158,7 @@ fn check_unused(data_dir: &Path) -> Result<(), Usage> {
     Err(Usage(format!("{} {problem}", data_dir.display())))
 }
 
-/// Begins a cluster of one node without sockets.
+/// Begins a cluster of one node without sockets, for a restore.
 pub async fn new_node(data_dir: &Path, name: &str) -> anyhow::Result<Node> {
     check_unused(data_dir)?;
     lifecycle::prepare_for(data_dir)?;
@@ -168,7 +168,7 @@ pub async fn new_node(data_dir: &Path, name: &str) -> anyhow::Result<Node> {
     config.limits.module_bytes_max = 1 << 30;
     config.compile_seconds_max = CompileLimits::HIGHEST.seconds_max;
     config.compile_memory_bytes_max = CompileLimits::HIGHEST.memory_bytes_max;
-    Ok(Node::open(config).await?)
+    Ok(Node::open_for_restore(config).await?)
 }
 
 fn print_preview(global: &Global, plan: &RestorePlan, effects: &MessageEffects) -> anyhow::Result<()> {

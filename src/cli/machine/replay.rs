@@ -92,8 +92,9 @@ fn finish_file(mut file: NamedTempFile, bytes: &[u8], path: &Path) -> std::io::R
     file.write_all(bytes)?;
     file.as_file().sync_all()?;
     // Replaces the target of a symbolic link, not the link.
-    file.persist(path.canonicalize().as_deref().unwrap_or(path))?;
-    Ok(())
+    let target = path.canonicalize().or_else(|_| std::path::absolute(path))?;
+    file.persist(&target)?;
+    std::fs::File::open(target.parent().unwrap_or(&target))?.sync_all()
 }
 
 fn report(global: &Global, path: &Path, replay: &RecordReplayResponse) -> anyhow::Result<()> {

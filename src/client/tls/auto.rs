@@ -116,11 +116,11 @@ fn named(name: &str, hosts: &[String]) -> Result<CertificateParams, rcgen::Error
     Ok(params)
 }
 
-/// Replaces a file as a whole. Only this user can read it.
+/// Replaces a file as a whole, durably. Only this user can read it.
 fn write(path: &Path, text: &str) -> io::Result<()> {
     let mut file = NamedTempFile::new_in(path.parent().unwrap_or(Path::new(".")))?;
     file.write_all(text.as_bytes())?;
     file.as_file().sync_all()?;
     file.persist(path)?;
-    Ok(())
+    std::fs::File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
 }

@@ -13,12 +13,13 @@
 //! D/modules/     components, by digest       D/modules/compiled/   their compiled artefacts
 //! D/snapshots/   snapshots of machines
 //! D/reserve      space that is freed when the disk is full (see `space`)
+//! D/ties         the machines whose replicas differ without a majority; from format 9 on
 //! D/unfinished   exists during a recovery or a restore; says what to do if that is interrupted
 //! ```
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -46,14 +47,17 @@ const FORMAT_MIN: u32 = 2;
 
 const IDENTITY_FILE: &str = "identity";
 const LOCK_FILE: &str = "LOCK";
+const TIES_FILE: &str = "ties";
 const UNFINISHED_FILE: &str = "unfinished";
 
 /// Entries that only a node with an identity has.
 const DATA_ENTRIES: [&str; 5] = ["log", "state", "modules", "snapshots", "age"];
 /// Entries that a new directory may have: those that a node writes before its identity, and those that file
 /// systems, file managers and version control put into empty directories.
-const HARMLESS_ENTRIES: [&str; 15] = [
+const HARMLESS_ENTRIES: [&str; 17] = [
     LOCK_FILE,
+    UNFINISHED_FILE,
+    "unfinished.tmp",
     "identity.tmp",
     "tls",
     "lost+found",
@@ -357,6 +361,7 @@ impl Directory {
     }
 
     /// Keeps a node from starting until [`mark_finished`](Self::mark_finished), with `why` as its error.
+    /// In a new directory, this must precede [`establish`](Self::establish).
     #[doc(hidden)]
     pub fn mark_unfinished(&self, why: &str) -> Result<(), DirectoryError> {
         checksummed_file::write(&self.root, UNFINISHED_FILE, why).map_err(io_error(&self.root, "marking it"))
@@ -372,13 +377,30 @@ impl Directory {
     /// Fails if a recovery or a restore was interrupted.
     #[doc(hidden)]
     pub fn check_finished(&self) -> Result<(), Error> {
-        let Some(why) = checksummed_file::read(&self.root, UNFINISHED_FILE, "reading it")? else {
-            return Ok(());
-        };
+        self.check_finished_except(None)
+    }
+
+    /// The same, but accepts the mark of the work that the caller is about to repeat.
+    #[doc(hidden)]
+    pub fn check_finished_except(&self, repeated: Option<&str>) -> Result<(), Error> {
+        let mark = checksummed_file::read(&self.root, UNFINISHED_FILE, "reading it")?;
+        let Some(why) = mark.filter(|why| Some(why.as_str()) != repeated) else { return Ok(()) };
         Err(Error::FailedPrecondition(format!(
             "the data directory {} cannot be used: {why}",
             self.root.display()
         )))
+    }
+
+    /// Reads the line that [`write_ties`](Self::write_ties) has stored, if there is one.
+    #[doc(hidden)]
+    pub fn read_ties(&self) -> Result<Option<String>, DirectoryError> {
+        checksummed_file::read(&self.root, TIES_FILE, "reading its ties")
+    }
+
+    /// Stores the line that describes the tied votes of this node's replicas, durably.
+    #[doc(hidden)]
+    pub fn write_ties(&self, line: &str) -> Result<(), DirectoryError> {
+        checksummed_file::write(&self.root, TIES_FILE, line).map_err(io_error(&self.root, "writing its ties"))
     }
 
     /// The lock of the directory. Everything that keeps files open in it holds a clone.
@@ -536,9 +558,26 @@ fn read_identity(root: &Path) -> Result<Option<(u32, Identity)>, DirectoryError>
 fn write_identity(root: &Path, identity: &Identity, format: u32) -> io::Result<()> {
     let line = serde_json::to_string(&IdentityLine { format, identity: identity.clone() })?;
     checksummed_file::write(root, IDENTITY_FILE, &line)?;
-    // Makes the directory's own name durable, in case it was just created.
-    let parent = root.parent().filter(|parent| !parent.as_os_str().is_empty());
-    sync_directory(parent.unwrap_or(Path::new(".")))
+    sync_parents(root)
+}
+
+/// Makes the name of a directory durable, with those of its parents on the same file system.
+///
+/// It syncs all of them, because an interrupted command may have created any. It skips those that this user
+/// may not read, and therefore cannot sync.
+fn sync_parents(directory: &Path) -> io::Result<()> {
+    let directory = directory.canonicalize()?;
+    let device = directory.metadata()?.dev();
+    for parent in directory.ancestors().skip(1) {
+        if parent.metadata()?.dev() != device {
+            break;
+        }
+        match sync_directory(parent) {
+            Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {}
+            synced => synced?,
+        }
+    }
+    Ok(())
 }
 
 /// Without an identity the directory must be empty: data of unknown origin must not be overwritten.

@@ -92,6 +92,25 @@ fn without_credentials(text: &str) -> String {
     }
 }
 
+/// Makes the name of a directory durable, with those of its parents on the same file system. Blocks.
+///
+/// It syncs all of them, because an interrupted backup may have created any. It skips those that this user
+/// may not read, and therefore cannot sync.
+pub(super) fn sync_parents(directory: &Path) -> std::io::Result<()> {
+    let directory = directory.canonicalize()?;
+    let device = directory.metadata()?.dev();
+    for parent in directory.ancestors().skip(1) {
+        if parent.metadata()?.dev() != device {
+            break;
+        }
+        match std::fs::File::open(parent) {
+            Err(e) if e.kind() == std::io::ErrorKind::PermissionDenied => {}
+            opened => opened?.sync_all()?,
+        }
+    }
+    Ok(())
+}
+
 /// Fails if the backups in a directory belong to another user. Files are private, so that user's next backup
 /// would fail on those of this program. Blocks.
 pub fn check_owner(directory: &Path) -> Result<(), Error> {

@@ -153,6 +153,7 @@ type Opening = Result<Box<dyn ObjectStore>, Box<dyn std::error::Error>>;
 fn open_directory(path: &std::path::Path, create: bool) -> Opening {
     if create {
         DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+        location::sync_parents(path)?;
     }
     std::fs::read_dir(path)?;
     Ok(Box::new(LocalFileSystem::new_with_prefix(path)?.with_fsync(true)))

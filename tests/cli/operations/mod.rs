@@ -11,6 +11,7 @@ mod damaged_backups;
 mod damaged_disks;
 mod forwarding;
 mod full_disk;
+mod half_made;
 mod health;
 mod lagging;
 mod locations;

@@ -16,7 +16,7 @@ use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 
 use super::transfers::{ANY_OFFSET, PIECES_MAX, Pipe, interrupted};
-use super::{Backups, batch_of, take_over, with_accounts};
+use super::{Backups, UNFINISHED_RESTORE, batch_of, take_over, with_accounts};
 use crate::access::{
     self, ApplicationChange, BindingAction, Enable, GrantChange, RoleRecord, RulesChange, SECRET_BYTES,
 };
@@ -377,7 +377,7 @@ impl Backups {
         &self,
         restore: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        self.directory.mark_unfinished("its restore did not finish: empty it, and restore again")?;
+        self.directory.mark_unfinished(UNFINISHED_RESTORE)?;
         self.leases.pause_expiry();
         let restored = restore.await?;
         self.directory.mark_finished()?;

@@ -50,6 +50,10 @@ use crate::machine::batch::Batch;
 use crate::messages::backup::{ExportRequest, ImportRequest, Piece, StepResponse};
 use crate::storage::directory::Directory;
 
+/// The mark of a data directory whose restore has not finished.
+pub(in crate::node) const UNFINISHED_RESTORE: &str =
+    "its restore did not finish: empty it, and restore again";
+
 /// Timeout for a step on another node, which may have to install a large state.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3_600);
 

@@ -33,6 +33,9 @@ use crate::storage::state::{StateDb, StateSizes};
 use crate::time::{self, Clock};
 use crate::wasm::validate;
 
+/// The mark of a data directory whose recovery has not finished. Every release writes the same words.
+const UNFINISHED_RECOVERY: &str = "its recovery was interrupted: run `statehouse recover` again";
+
 /// A data directory that was examined, and is locked until it is recovered or this is dropped.
 pub struct Recovery {
     /// The name of the node.
@@ -77,6 +80,8 @@ impl Recovery {
     /// Examines the data directory of a stopped node. The node can still rejoin its cluster afterwards.
     pub fn examine(data_dir: &Path) -> Result<Recovery, Error> {
         let directory = Directory::open_existing(data_dir)?;
+        // A recovery would remove the mark of an interrupted restore.
+        directory.check_finished_except(Some(UNFINISHED_RECOVERY))?;
         let node = directory.node().unwrap_or_default();
         let (log, logs) = LogDb::open(&directory.log())?;
         let (state, opened) = StateDb::open(&directory.state(), StateSizes::default())?;
@@ -188,7 +193,7 @@ impl Recovery {
 
     /// Makes the node a cluster of its own. This cannot be undone.
     pub fn recover(mut self) -> Result<(), Error> {
-        self.directory.mark_unfinished("its recovery was interrupted: run `statehouse recover` again")?;
+        self.directory.mark_unfinished(UNFINISHED_RECOVERY)?;
         SetAside::of(&self.directory.state()).keep()?;
         self.directory.begin_new_cluster(time::seed(), FOUNDER.0)?;
         let mut writes = vec![self.stage_catalog()?];

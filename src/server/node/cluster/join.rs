@@ -37,12 +37,25 @@ pub struct Joined {
 }
 
 /// Locks the data directory, begins or joins a cluster if it belongs to none yet, and starts the peer
-/// connections.
-pub async fn enter(config: &NodeConfig, peer_handler: Arc<dyn PeerHandler>) -> Result<Joined, Error> {
+/// connections. With an `unfinished` mark, the directory must be new, and gets that mark before any data.
+pub async fn enter(
+    config: &NodeConfig,
+    peer_handler: Arc<dyn PeerHandler>,
+    unfinished: Option<&str>,
+) -> Result<Joined, Error> {
     let (root, name) = (config.data_dir.clone(), config.name.clone());
     let open = move || Directory::open(&root, &name);
     let mut directory = background::blocking("opening the data directory", open).await??;
     directory.check_finished()?;
+    if let Some(why) = unfinished {
+        if directory.identity().is_some() {
+            let path = config.data_dir.display();
+            return Err(Error::FailedPrecondition(format!(
+                "{path} has the data of a node: give an empty directory"
+            )));
+        }
+        directory.mark_unfinished(why)?;
+    }
     if directory.identity().is_none() {
         directory.establish(new_identity(config).await?)?;
     }

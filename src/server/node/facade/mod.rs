@@ -34,6 +34,7 @@ use futures_util::future::BoxFuture;
 use bytes::Bytes;
 
 use super::background;
+use super::backups::UNFINISHED_RESTORE;
 use super::base::Base;
 use super::cluster::join;
 use super::config::{Join, NodeConfig};
@@ -116,11 +117,23 @@ impl Node {
     /// # }
     /// ```
     pub async fn open(config: NodeConfig) -> Result<Node, Error> {
-        let node = Node::begin(config).await?;
-        match node.opened().await {
-            Ok(()) => Ok(node),
+        Node::begin(config).await?.opened_or_shut_down().await
+    }
+
+    /// Opens a node in a new data directory, which cannot be served until a restore has succeeded in
+    /// [`all_or_nothing`](Node::all_or_nothing).
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn open_for_restore(config: NodeConfig) -> BoxFuture<'static, Result<Node, Error>> {
+        let begun = Node::join_and_open(config, Box::pin(std::future::pending()), Some(UNFINISHED_RESTORE));
+        Box::pin(async move { begun.await?.opened_or_shut_down().await })
+    }
+
+    async fn opened_or_shut_down(self) -> Result<Node, Error> {
+        match self.opened().await {
+            Ok(()) => Ok(self),
             Err(error) => {
-                node.shutdown().await;
+                self.shutdown().await;
                 Err(error)
             }
         }
@@ -144,14 +157,18 @@ impl Node {
         config: NodeConfig,
         cancelled: BoxFuture<'_, ()>,
     ) -> BoxFuture<'_, Result<Node, Error>> {
-        Box::pin(Node::join_and_open(config, cancelled))
+        Box::pin(Node::join_and_open(config, cancelled, None))
     }
 
-    async fn join_and_open(mut config: NodeConfig, cancelled: BoxFuture<'_, ()>) -> Result<Node, Error> {
+    async fn join_and_open(
+        mut config: NodeConfig,
+        cancelled: BoxFuture<'_, ()>,
+        unfinished: Option<&'static str>,
+    ) -> Result<Node, Error> {
         config.zone.as_deref().map(crate::config::zone).transpose().map_err(Error::Invalid)?;
         let peer_handler = Arc::new(NodePeerHandler::default());
         let joined = tokio::select! {
-            joined = join::enter(&config, peer_handler.clone()) => joined?,
+            joined = join::enter(&config, peer_handler.clone(), unfinished) => joined?,
             () = cancelled => return Err(Error::Unavailable("the start was cancelled".into())),
         };
         // Kept only during the start, because it may keep another node of this process alive.
