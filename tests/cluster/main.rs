@@ -14,6 +14,7 @@ mod settings;
 mod shims;
 mod shutdown;
 mod snapshots;
+mod ties;
 mod upgrades;
 mod watches;
 

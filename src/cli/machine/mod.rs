@@ -156,8 +156,9 @@ pub enum Machine {
     /// Replace a replica's state with the leader's
     #[command(
         after_help = "For a replica that halted because its state differs from the others, or any other \
-            follower. It keeps its log and its vote, and serves nothing until it has the new \
-            state.\n\nExamples:\n  statehouse machine reseed notes --node node-3"
+            follower. It keeps its log and its vote, and serves nothing until it has the new state. If \
+            replicas differ, the leader's hash needs a majority.\n\nExamples:\n  statehouse machine reseed \
+            notes --node node-3\n  statehouse machine reseed notes --node node-1 --break-tie"
     )]
     Reseed {
         /// Name of the machine
@@ -165,6 +166,9 @@ pub enum Machine {
         /// The name or id of the replica's node
         #[arg(long, value_name = "NODE")]
         node: String,
+        /// Decide a tie between hashes against this replica, even if it leads; its state is lost for good
+        #[arg(long)]
+        break_tie: bool,
     },
     /// Show why a replica halted, and where it diverged from the others
     #[command(
@@ -243,8 +247,11 @@ impl Machine {
             Machine::Describe { name } => describe(global, &client, &name).await,
             Machine::Verify { name, quick } => verify(global, &client, &name, quick).await,
             Machine::Rewind(command) => command.run(global, &client).await,
-            Machine::Reseed { name, node } => {
-                let index = client.reseed_machine(&name, &node).await?;
+            Machine::Reseed { name, node, break_tie } => {
+                let index = match break_tie {
+                    true => client.break_tie(&name, &node).await?,
+                    false => client.reseed_machine(&name, &node).await?,
+                };
                 let text = format!("the replica on {node} serves again, from index {index} on");
                 global.print(json!({ "reseeded": name, "node": node, "applied_index": index.0 }), text)
             }

@@ -497,10 +497,20 @@ impl Client {
     /// machine takes longer than other requests, so their time limit does not apply.
     ///
     /// # Errors
-    /// `NotFound`; `FailedPrecondition` if there is no such replica, or it leads, or is the only one.
+    /// `NotFound`; `FailedPrecondition` if there is no such replica, or it leads, or is the only one, or if
+    /// the vote on the leader's hash is tied.
     pub async fn reseed_machine(&self, name: &str, node: &str) -> Result<Index, Error> {
         let message = v1::ReseedMachineRequest { name: name.into(), node: node.into() };
         let call = |channel, message| async move { MachinesClient::new(channel).reseed(message).await };
+        let long_client = self.clone().with_timeout(RESEED_TIMEOUT);
+        Ok(Index(long_client.call(RetryPolicy::Always, message, call).await?.applied_index))
+    }
+
+    /// Decides a tie against a machine's replica on a node, and reseeds that replica.
+    #[doc(hidden)]
+    pub async fn break_tie(&self, name: &str, node: &str) -> Result<Index, Error> {
+        let message = v1::ReseedMachineRequest { name: name.into(), node: node.into() };
+        let call = |channel, message| async move { MachinesClient::new(channel).break_tie(message).await };
         let long_client = self.clone().with_timeout(RESEED_TIMEOUT);
         Ok(Index(long_client.call(RetryPolicy::Always, message, call).await?.applied_index))
     }

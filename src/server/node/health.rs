@@ -13,6 +13,7 @@ mod indexes;
 mod lag;
 mod outboxes;
 mod seeds;
+mod ties;
 mod zones;
 
 use std::collections::BTreeSet;
@@ -102,6 +103,7 @@ impl Health {
             ("peers", self.unreachable_peers()),
             ("machines", self.unavailable_machines()),
             ("halted", self.halted_machines()),
+            ("tie", self.tied_machines()),
             ("lag", self.lagging_replicas()),
             ("disk", self.low_disk()),
             ("disk_speed", self.slow_disk()),
@@ -188,6 +190,8 @@ impl Health {
 
     fn halted_machines(&self) -> Option<Problem> {
         let names = listed(self.machines_where(|machine| match &machine.open {
+            // The tie has its own advice.
+            Ok(open) if self.context.disputes.tie(open.replica.group).is_some() => false,
             Ok(open) => open.replica.halted().is_some() && !open.replica.is_damaged(),
             Err(why) => {
                 matches!(why, NotOpen::Broken(_))

@@ -14,7 +14,7 @@ use super::config::NodeConfig;
 use super::disk::DiskAlarms;
 use super::healing;
 use super::lifecycle::Lifecycle;
-use super::local_catalog;
+use super::local_catalog::{self, LocalCatalog};
 use super::metrics::{Metrics, Stages};
 use super::module_cache::ModuleCache;
 use super::parts::NodeParts;
@@ -23,6 +23,7 @@ use super::replica::Replica;
 use super::replica::background_tasks::{BackgroundTask, BackgroundTasks};
 use super::replica::consistency_check::EffectBudget;
 use super::replica::context::{NodeContext, SPECULATIONS_MAX, record_failure};
+use super::replica::disputes::Disputes;
 use super::replica::inline_sync::InlineSync;
 use super::replica::leader_wait::LeaderWaitQueue;
 use super::replica::log_holds::LogHolds;
@@ -80,6 +81,7 @@ pub(super) fn open(config: NodeConfig, Joined { directory, net }: Joined) -> Res
         log: log.queue(),
         log_reader,
         log_holds: LogHolds::new(clock),
+        disputes: Disputes::load(&directory),
         state: Arc::new(state),
         snapshots,
         raft_loop,
@@ -116,8 +118,19 @@ pub(super) fn open(config: NodeConfig, Joined { directory, net }: Joined) -> Res
         start_threads(&config, &directory, &context, &registry, [ready_queue, bulk_queue, long_queue], log)?;
     let (catalog, foreseen) = local_catalog::open(&context, &directory, &mut found)?;
     registry.set_catalog_replica(&catalog.replica);
-    let catalog = Arc::new(catalog);
-    let base = Base {
+    let base = base_of(config, directory, context, registry, module_cache, Arc::new(catalog));
+    Ok(StartedNode { parts: NodeParts::new(base, threads, removal, found), foreseen, background_tasks })
+}
+
+fn base_of(
+    config: NodeConfig,
+    directory: Directory,
+    context: Arc<NodeContext>,
+    registry: Arc<Registry>,
+    module_cache: Arc<ModuleCache>,
+    catalog: Arc<LocalCatalog>,
+) -> Base {
+    Base {
         id: directory.node().unwrap_or_default(),
         lifecycle: Arc::new(Lifecycle::new(context.clone())),
         peers: Arc::new(Peers::new(&directory, context.clone(), catalog.clone())),
@@ -127,8 +140,7 @@ pub(super) fn open(config: NodeConfig, Joined { directory, net }: Joined) -> Res
         registry,
         module_cache,
         catalog,
-    };
-    Ok(StartedNode { parts: NodeParts::new(base, threads, removal, found), foreseen, background_tasks })
+    }
 }
 
 /// Whether this node has founded its cluster, and no other has joined.

@@ -79,7 +79,7 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
             (Need::OfCalls, &[], &["Describe"]),
             (Need::NewMachine, &["Create"], &[]),
             (Need::OfMachine, &["Rewind"], &["Scrub"]),
-            (ADMINISTER, &["Reseed"], &["Explain"]),
+            (ADMINISTER, &["Reseed", "BreakTie"], &["Explain"]),
         ],
     ),
     (

@@ -197,6 +197,17 @@ impl Machines for GrpcServices {
         Ok(Response::new(v1::ReseedMachineResponse { applied_index: index.0 }))
     }
 
+    async fn break_tie(
+        &self,
+        request: Request<v1::ReseedMachineRequest>,
+    ) -> GrpcResult<v1::ReseedMachineResponse> {
+        let v1::ReseedMachineRequest { name, node } = request.into_inner();
+        audit::note_machine(&name);
+        audit::note_details(format_args!("against the node {node:?}"));
+        let index = self.0.node.break_tie(&name, &node).await.map_err(refused)?;
+        Ok(Response::new(v1::ReseedMachineResponse { applied_index: index.0 }))
+    }
+
     async fn explain(
         &self,
         request: Request<v1::ExplainMachineRequest>,

@@ -3,7 +3,8 @@
 //! This happens right after the halt: the replica applies nothing more, so it keeps what it remembers, and
 //! the leader still remembers as much. The first batch that differs is found by the hashes of all batches
 //! that both remember; its effects on the two sides are compared by digests. The result is stored beside the
-//! record of the halt, so that it is there later and after restarts too.
+//! record of the halt, so that it is there later and after restarts too. A follower in a tie is compared in
+//! the same way, but keeps the result only in memory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,8 +48,14 @@ impl ConsistencyChecker {
         let missing = || Error::Unavailable("the replica is not open on its node: try again".into());
         let machine = self.registry.by_group(group).ok_or_else(missing)?;
         let replica = machine.replica().ok_or_else(missing)?.clone();
+        if replica.halted().is_none() && self.context.disputes.tie(group).is_none() {
+            Box::pin(self.review(group)).await;
+        }
         let (halted, note) = self.halt_of(replica.clone()).await?;
         let Some(why) = halted else {
+            if self.context.disputes.tie(group).is_some() {
+                return self.explain_tie(&replica).await;
+            }
             return Err(Error::FailedPrecondition(format!(
                 "the replica of {0:?} on the node {1} is not halted: there is nothing to explain. \
                  `statehouse machine verify {0}` compares it with the others now",
@@ -70,10 +77,36 @@ impl ConsistencyChecker {
         }
     }
 
-    /// Finds out why a replica that has just halted diverged, and stores the result.
+    /// Finds out where a follower in a tie diverged from its leader, and keeps the result.
+    async fn explain_tie(&self, replica: &Arc<Replica>) -> Result<Explanation, Error> {
+        let disputes = &self.context.disputes;
+        if let Some(explanation) = disputes.explanation(replica.group) {
+            return Ok(explanation);
+        }
+        let leader = self.router.leader_node(replica.group).await?;
+        if !disputes.tie(replica.group).is_some_and(|tie| tie.dissenters.contains_key(&leader.0)) {
+            return Err(Error::FailedPrecondition(format!(
+                "the replica on the node {} is on the leader's side of the tie: name a node on the other \
+                 side",
+                self.context.name
+            )));
+        }
+        let why = "not yet: the replica differs from its leader, and the vote is tied";
+        let found = self.compare_with_leader(replica, why, replica.read_state().applied.index).await?;
+        disputes.keep_explanation(replica.group, found.clone());
+        Ok(found)
+    }
+
+    /// Finds out why a replica that has just halted, or entered a tie, diverged, and stores the result.
     pub async fn explain_halt(self: Arc<Self>, group: GroupId) {
         let machine = self.registry.by_group(group);
         let Some(replica) = machine.as_ref().and_then(|machine| machine.replica()).cloned() else { return };
+        if replica.halted().is_none() && self.context.disputes.tie(group).is_some() {
+            if let Err(why) = self.explain_tie(&replica).await {
+                tracing::debug!(%group, %why, "a tie was not explained");
+            }
+            return;
+        }
         for _ in 0..TRIES {
             let note = match self.halt_of(replica.clone()).await {
                 Ok((_, Some(note))) => note,
@@ -101,7 +134,10 @@ impl ConsistencyChecker {
     }
 
     /// The reason why a replica is halted and the stored record of that halt, at one moment.
-    async fn halt_of(&self, replica: Arc<Replica>) -> Result<(Option<String>, Option<HaltRecord>), Error> {
+    pub(super) async fn halt_of(
+        &self,
+        replica: Arc<Replica>,
+    ) -> Result<(Option<String>, Option<HaltRecord>), Error> {
         let context = self.context.clone();
         let read = move || {
             // Locked, because installing a snapshot deletes the record before it ends the halt.
@@ -121,6 +157,7 @@ impl ConsistencyChecker {
             let _applier = replica.applier();
             match context.state.halted_note(replica.group)? {
                 None => Ok(()),
+                Some(bytes) if HaltRecord::read(&bytes).contradicted.is_none() => Ok(()),
                 Some(bytes) => {
                     let note = HaltRecord { explanation: Some(explanation), ..HaltRecord::read(&bytes) };
                     context.state.note_halted(replica.group, &note.encode())

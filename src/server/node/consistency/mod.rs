@@ -1,14 +1,18 @@
-//! Compares, explains and repairs replicas that differ from their leader. Every replica also compares its
+//! Compares, explains and repairs replicas that differ from each other. Every replica also compares its
 //! hash as it applies entries: see `replica::consistency_check`.
 //!
 //! # Layout
 //! - `verify`: compares the replicas of a machine on demand
-//! - `vote`: halts a leader that differs from its majority
+//! - `vote`: collects the hashes of the voters; `tally`: counts them
+//! - `review`: votes regularly, and halts, resumes or waits; `break_tie`: lets an operator decide
 //! - `explain`: finds where a halted replica diverged
 //! - `reseed`: rebuilds it from the leader's state
 
+mod break_tie;
 mod explain;
 mod reseed;
+mod review;
+mod tally;
 mod verify;
 mod vote;
 
@@ -22,11 +26,13 @@ use super::replica::context::NodeContext;
 use super::replica::registry::Registry;
 use super::router::Router;
 use crate::id::NodeId;
+use crate::storage::directory::Directory;
 
 /// Verifies, explains and reseeds the replicas of machines.
 pub(in crate::node) struct ConsistencyChecker {
     id: NodeId,
     config: Arc<NodeConfig>,
+    directory: Arc<Directory>,
     context: Arc<NodeContext>,
     registry: Arc<Registry>,
     catalog: Arc<LocalCatalog>,
@@ -39,6 +45,7 @@ impl ConsistencyChecker {
         ConsistencyChecker {
             id: base.id,
             config: base.config.clone(),
+            directory: base.directory.clone(),
             context: base.context.clone(),
             registry: base.registry.clone(),
             catalog: base.catalog.clone(),

@@ -4,6 +4,9 @@
 //! applying, which is recorded on disk, and serves nothing until the leader's state has replaced its own.
 //! That holds after a restart too, which finds the old state with the record, or the snapshot with the mark
 //! of rows that are being replaced. Entries that were skipped meanwhile are then applied from the log.
+//!
+//! Promises: no state is replaced while the vote on the leader's hash is tied or lost. Both the leader and
+//! the replica check that, because either may run a release that does not.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,13 +14,15 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::ConsistencyChecker;
+use super::review::tie_of;
+use super::tally::HashTally;
 use crate::catalog::MachineRecord;
 use crate::error::Error;
-use crate::id::{GroupId, Index, NodeId, ReplicaId};
+use crate::id::{ClusterVersion, GroupId, Index, NodeId, ReplicaId};
 use crate::node::background;
 use crate::node::replica::Replica;
 use crate::node::replica::background_tasks::BackgroundTask;
-use crate::node::replica::halt_record::HaltRecord;
+use crate::node::replica::halt_record::{HaltRecord, RESEEDING};
 use crate::node::rpc::{RpcMethod, RpcResult, SnapshotRequest};
 use crate::raft::SnapshotWanted;
 
@@ -30,6 +35,9 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// Pause between two checks whether the snapshot was refused.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Pause before a snapshot is refused, because its sender makes the next one at once.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(5);
+
 impl ConsistencyChecker {
     /// Replaces the state of a machine's replica on a node with the leader's.
     pub async fn reseed_machine(&self, name: &str, node: &str) -> Result<Index, Error> {
@@ -40,7 +48,7 @@ impl ConsistencyChecker {
                  a backup, or delete the machine"
             )));
         }
-        // The target votes only while it runs, and a leader that has diverged must not replace its state.
+        // A leader that has diverged halts here, and its successor is the source.
         self.beacon_of_leader(&record).await?;
         if target == self.id {
             return self.reseed_here(record.group()).await;
@@ -100,12 +108,72 @@ impl ConsistencyChecker {
                 machine.record.name
             )));
         }
+        self.check_votes(&replica, leader).await?;
         self.stop_applying(replica.clone()).await?;
         self.reseed_from(leader, &replica).await
     }
 
+    /// Fails unless the leader's hash wins the vote, or has no opponent. Also fails for a running replica on
+    /// which that victory may rest, because a copy is no witness.
+    async fn check_votes(&self, replica: &Replica, leader: NodeId) -> Result<(), Error> {
+        let (group, name) = (replica.group, self.catalog.node_name(leader));
+        match self.vote_on_leader(group, Some(leader)).await? {
+            Some((_, _, HashTally::Unopposed)) => Ok(()),
+            Some((subject, ballots, HashTally::Confirmed(_))) => {
+                let sides = tie_of(subject, &ballots);
+                let is_winner =
+                    sides.parties.contains(&self.id.0) && !sides.dissenters.contains_key(&self.id.0);
+                match sides.dissenters.keys().next().filter(|_| is_winner && replica.halted().is_none()) {
+                    None => Ok(()),
+                    Some(loser) => Err(Error::FailedPrecondition(format!(
+                        "the replica on the node {} belongs to the majority, so it was not replaced. The one \
+                         on {} differs: reseed that one first",
+                        self.context.name,
+                        self.catalog.node_name(NodeId(*loser))
+                    ))),
+                }
+            }
+            Some((subject, ballots, HashTally::Tied)) => {
+                Err(self.tie_error(group, &tie_of(subject, &ballots)))
+            }
+            Some((_, _, HashTally::Outvoted(theirs))) => Err(Error::FailedPrecondition(format!(
+                "the majority has another hash at index {} than the leader on the node {name}, so its state \
+                 was not copied. Reseed that node instead, once it has halted",
+                theirs.index
+            ))),
+            None => Err(Error::Unavailable(format!(
+                "the leader on the node {name} does not serve, so its state was not copied: try again"
+            ))),
+        }
+    }
+
+    /// Fails if a node offers a snapshot while the vote on its hash is tied or lost. From the cluster version
+    /// with checked copies on, every sender has checked that itself.
+    pub async fn check_sender(&self, sender: NodeId, group: GroupId) -> Result<(), Error> {
+        if self.catalog.load().version() >= ClusterVersion::CHECKED_COPIES {
+            return Ok(());
+        }
+        let Some((subject, mut ballots, _)) = self.vote_on_leader(group, Some(sender)).await? else {
+            return match self.context.disputes.tie(group) {
+                None => Ok(()),
+                Some(tie) => Err(self.tie_error(group, &tie)),
+            };
+        };
+        self.recall_dissent(group, &mut ballots);
+        match HashTally::of(&ballots, Index(0)) {
+            HashTally::Confirmed(_) | HashTally::Unopposed => return Ok(()),
+            HashTally::Tied => self.note_tie(subject, &ballots).await,
+            HashTally::Outvoted(_) => {}
+        }
+        self.context.disputes.note_stranded(group, self.id);
+        tokio::time::sleep(REFUSAL_PAUSE).await;
+        Err(Error::FailedPrecondition(format!(
+            "replicas of group {group} differ, and the sender's hash has no majority: see `statehouse doctor`"
+        )))
+    }
+
     /// Replaces the state of a halted replica, also of the catalog, with that on a node. Fails unless that
-    /// node leads.
+    /// node leads, and while the vote on its hash is tied.
     pub async fn reseed_from(&self, leader: NodeId, replica: &Arc<Replica>) -> Result<Index, Error> {
         let group = replica.group;
         let status = self.router.group_status(group).await.ok_or_else(|| still_halted("it is closed"))?;
@@ -150,8 +218,7 @@ impl ConsistencyChecker {
                 return Ok(());
             }
             let why = replica.halted().unwrap_or_else(|| {
-                "it is being reseeded; if that does not finish, start it again: statehouse machine reseed"
-                    .to_owned()
+                format!("{RESEEDING}; if that does not finish, start it again: statehouse machine reseed")
             });
             applier.halt(&replica, &HaltRecord::new(&why), &context)
         };

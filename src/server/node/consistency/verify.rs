@@ -9,7 +9,6 @@ use crate::error::Error;
 use crate::id::{GroupId, Index, NodeId, StateHash};
 use crate::messages::{Verified, VerifiedReplica};
 use crate::node::modules::Quorum;
-use crate::node::replica::consistency_check::HashAt;
 use crate::node::replica::machine::NotOpen;
 use crate::node::rpc::{AppliedHash, LogPosition, RpcMethod, RpcResult};
 use crate::time::Clock;
@@ -60,7 +59,7 @@ impl ConsistencyChecker {
                 }
             };
             let may_wait =
-                record.replicas.len() > 2 && clock.elapsed_ns() < self.config.leader_wait_ms * 1_000_000;
+                record.replicas.len() > 1 && clock.elapsed_ns() < self.config.leader_wait_ms * 1_000_000;
             if written.is_ok() || !may_wait || !self.has_halted(leader, group).await {
                 return written;
             }
@@ -73,15 +72,14 @@ impl ConsistencyChecker {
     }
 
     /// Writes this replica's hash to the log of a group that it leads, and waits until it has applied the
-    /// entry. Halts instead if a majority has another hash.
+    /// entry. Fails instead if the vote on that hash is tied, and halts if another hash wins.
     pub async fn beacon_here(&self, group: GroupId) -> Result<Index, Error> {
         let applied_state = self.registry.serving(group)?.read_state().applied;
         // With damaged code, this hash would halt the healthy replicas.
         if let Some(module) = applied_state.module {
             self.modules.check_code(module).await?;
         }
-        let own = HashAt::of(&applied_state);
-        self.vote_on(group, own).await?;
+        let own = self.confirm_own_state(group).await?;
         Ok(self.router.propose_here(group, &own.beacon()).await?.applied.index)
     }
 

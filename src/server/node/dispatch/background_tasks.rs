@@ -19,7 +19,11 @@ pub(in crate::node) async fn run(parts: Arc<NodeParts>, mut queue: mpsc::Unbound
         };
         let Some(task) = task else { return };
         match task {
-            BackgroundTask::Send(wanted) => snapshot_transfers.start_sending(wanted),
+            BackgroundTask::Send(wanted) => {
+                let (consistency, group) = (consistency.clone(), wanted.group);
+                let vote = async move { consistency.confirm_own_state(group).await.map(drop) };
+                snapshot_transfers.start_sending(wanted, Box::pin(vote));
+            }
             BackgroundTask::Seed(wanted, waiter) => {
                 lifecycle.spawn(snapshot_transfers.clone().send_seed(wanted, waiter));
             }

@@ -21,7 +21,8 @@ use crate::node::parts::NodeParts;
 use crate::node::replica::raft_loop::RaftRequest;
 use crate::node::requester::Requester;
 use crate::node::rpc::{
-    LogPosition, Propose, RpcMethod, RpcResult, SnapshotRequest, Transfer, digest_of, encode_reply,
+    LogPosition, Propose, RpcMethod, RpcResult, SnapshotOffer, SnapshotRequest, Transfer, digest_of,
+    encode_reply,
 };
 use crate::raft::{Input, PeerMessage};
 
@@ -168,6 +169,11 @@ impl NodeParts {
         }
     }
 
+    async fn take_snapshot(&self, from: NodeId, offer: SnapshotOffer) -> Result<RpcResult, Error> {
+        self.consistency.check_sender(from, GroupId(offer.group)).await?;
+        self.snapshot_transfers.take_snapshot(from, offer).await.map(RpcResult::Done)
+    }
+
     fn take_disk_alarm(&self, from: NodeId, level: i32) -> RpcResult {
         let (context, level) =
             (&self.base.context, DiskLevel::try_from(level).unwrap_or(DiskLevel::Critical));
@@ -197,9 +203,7 @@ impl NodeParts {
                 Ok(answer.await?.into())
             }
             RpcMethod::TakeModule(digest) => self.modules.take_module(from, digest_of(&digest)?).await,
-            RpcMethod::TakeSnapshot(offer) => {
-                self.snapshot_transfers.take_snapshot(from, offer).await.map(RpcResult::Done)
-            }
+            RpcMethod::TakeSnapshot(offer) => Box::pin(self.take_snapshot(from, offer)).await,
             RpcMethod::Beacon(group) => Ok(done_at(self.consistency.beacon_here(GroupId(group)).await?)),
             RpcMethod::GetHash(LogPosition { group, index }) => Ok(RpcResult::Standing(
                 self.consistency.applied_hash_here(GroupId(group), Index(index)).await?,
@@ -207,6 +211,7 @@ impl NodeParts {
             RpcMethod::VoteOnHash(LogPosition { group, index }) => {
                 self.consistency.vote_here(GroupId(group), Index(index)).await.map(RpcResult::Standing)
             }
+            RpcMethod::Discard(it) => Box::pin(self.consistency.discard_here(it)).await.map(RpcResult::Done),
             RpcMethod::Report(()) => Ok(RpcResult::Report(self.reports.survey_report().await)),
             RpcMethod::ReplicaLog(group) => {
                 Ok(RpcResult::ReplicaLog(self.reports.replica_log(GroupId(group)).await?))

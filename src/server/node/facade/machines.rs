@@ -211,10 +211,16 @@ impl Node {
     ///
     /// # Errors
     /// `NotFound` for the machine or the node; `FailedPrecondition` if the node has no replica, leads the
-    /// machine's group or has its only replica; `Unavailable` if it failed and can be tried again. The
-    /// replica then stays halted.
+    /// machine's group or has its only replica, or if the vote on the leader's hash is tied; `Unavailable` if
+    /// it failed and can be tried again. The replica then stays halted.
     pub async fn reseed_machine(&self, name: &str, node: &str) -> Result<Index, Error> {
         self.parts.consistency.reseed_machine(name, node).await
+    }
+
+    /// Decides a tie against a machine's replica on a node, and reseeds that replica.
+    #[doc(hidden)]
+    pub async fn break_tie(&self, name: &str, node: &str) -> Result<Index, Error> {
+        Box::pin(self.parts.consistency.break_tie(name, node)).await
     }
 
     /// Has all replicas of a machine check their files. Returns the problems by the ids of their nodes.

@@ -408,6 +408,8 @@ impl Node {
             lifecycle.spawn(parts.issuers.clone().keep_keys()),
             lifecycle.spawn(parts.bindings.clone().keep_schedules()),
             lifecycle.spawn(parts.leases.clone().end_leases()),
+            lifecycle.spawn(parts.consistency.clone().keep_comparing()),
+            lifecycle.spawn(parts.consistency.clone().keep_reviewing_disputes()),
             lifecycle.spawn(parts.membership.clone().raise_version()),
             lifecycle.spawn(parts.disk_upkeep.clone().finish_compactions()),
             lifecycle.spawn(parts.supervision.clone().watch_disk()),

@@ -408,7 +408,7 @@ impl Applier {
             Some(Speculation { batch, result, took_ns, .. }) => (batch, Some(result), now_ns - took_ns),
             None => (Batch::read(entry.data.clone())?, None, now_ns),
         };
-        self.effect_history.check(&batch).map_err(ApplyError::Differs)?;
+        self.effect_history.check_next(&self.applied_state, &batch).map_err(ApplyError::Differs)?;
         let spans = self.spans(entry.index, &batch, context);
         let applied = self.run(entry.index, &batch, speculated, replica, context)?;
         let rows = applied.writes.iter().map(|write| (write.table, &*write.key, write.value.as_deref()));
@@ -601,7 +601,7 @@ impl Applier {
 
     /// If this replica leads, begins a hash check at regular intervals. After an input that completed only
     /// with a larger budget it proposes one without a vote, because followers may be waiting for that input's
-    /// outcome.
+    /// outcome, unless the last vote was tied.
     fn send_beacon(&mut self, replica: &Replica, context: &NodeContext) {
         self.effect_history.note(&self.applied_state);
         let leads = context.net.is_some() && replica.is_leader();
@@ -609,7 +609,7 @@ impl Applier {
             return;
         }
         let due = self.effect_history.due(&self.applied_state, context.machines());
-        if self.was_retried {
+        if self.was_retried && context.disputes.tie(self.group).is_none() {
             let operation = HashAt::of(&self.applied_state).beacon();
             context.raft_loop.send(RaftRequest::Propose { group: self.group, operation, waiter: None });
         } else if let Some(own) = due {

@@ -1,5 +1,5 @@
 //! Consistency check: compares this replica's state hash with the leader's, which the leader writes to the
-//! log regularly, after a vote (`consistency::vote`).
+//! log regularly, after a vote (`consistency::review`).
 //!
 //! The rolling hash covers the effects of all batches since the first. Replicas with the same hash at an
 //! index did the same up to there, and a replica that once differed has another hash at every later index. So
@@ -10,8 +10,9 @@
 //! the first difference when it is noticed, unless one of them was restarted in between, the other lags far
 //! behind, or the machine was idle among thousands. A halted replica keeps its history.
 //!
-//! Promises: a replica never applies entries past a hash check that it fails. A check of an index whose hash
-//! is not known here, because it is before a start or a snapshot, passes; the next check will find its hash.
+//! Promises: a replica never applies entries past a hash check that it fails, unless its own hash has won a
+//! vote since. A check of an index whose hash is not known here, because it is before a start or a snapshot,
+//! passes; the next check will find its hash.
 //! Memory is bounded for each machine and for the node, and keeping effects copies nothing.
 
 use std::collections::VecDeque;
@@ -20,6 +21,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
+use super::halt_record::DIVERGED;
 use crate::id::{Index, StateHash};
 use crate::machine::apply::Applied;
 use crate::machine::batch::{Act, AppliedState, Batch, HashCheck, Operation};
@@ -31,6 +33,9 @@ use crate::storage::state::PackedRows;
 /// proposed the check, so it soon follows that index in the log. This is twice the distance between two
 /// checks, so that the previous check is still covered when the next one fails.
 const REMEMBERED: usize = 2_048;
+
+/// Number of hashes that are kept from before overruled checks.
+const PINNED_MAX: usize = 256;
 
 /// A leader proposes a hash check after this many batches.
 const BEACON_BATCHES: u32 = 1_000;
@@ -73,6 +78,11 @@ pub struct EffectHistory {
     /// Batches applied since this replica last proposed a hash check, and the memory for their effects.
     since_beacon: u32,
     bytes_since_beacon: usize,
+    /// The checks in the entries up to this one were overruled by a vote.
+    overruled: Index,
+    /// The hashes before the overruled checks. Other replicas have halted there too, and need this one's
+    /// vote.
+    pinned: Vec<HashAt>,
 }
 
 /// A batch that was applied.
@@ -154,7 +164,16 @@ impl EffectHistory {
         });
         let passed = VecDeque::from_iter(known);
         let first_kept = passed.len();
-        EffectHistory { passed, memory, bytes: 0, first_kept, since_beacon: 0, bytes_since_beacon: 0 }
+        EffectHistory {
+            passed,
+            memory,
+            bytes: 0,
+            first_kept,
+            since_beacon: 0,
+            bytes_since_beacon: 0,
+            overruled: Index(0),
+            pinned: Vec::new(),
+        }
     }
 
     /// Records the hash of an applied batch.
@@ -220,6 +239,30 @@ impl EffectHistory {
         self.forget_effects_up_to(self.passed.len());
         self.passed.clear();
         self.first_kept = 0;
+        self.overruled = Index(0);
+        self.pinned.clear();
+    }
+
+    /// Lets a replica that has halted at `applied_state` pass the checks in the entries up to `last`.
+    pub fn overrule(&mut self, applied_state: &AppliedState, last: Index) {
+        self.overruled = last;
+        self.pin(HashAt::of(applied_state));
+    }
+
+    /// Like [`check`](Self::check), for the batch after `applied_state`, whose checks may be overruled.
+    pub fn check_next(&mut self, applied_state: &AppliedState, batch: &Batch) -> Result<(), HashMismatch> {
+        let checked = self.check(batch);
+        if checked.is_err() && applied_state.index < self.overruled {
+            self.pin(HashAt::of(applied_state));
+            return Ok(());
+        }
+        checked
+    }
+
+    fn pin(&mut self, own: HashAt) {
+        if self.pinned.len() < PINNED_MAX && self.pinned.last() != Some(&own) {
+            self.pinned.push(own);
+        }
     }
 
     /// Compares this replica with the hash checks in a batch.
@@ -235,8 +278,8 @@ impl EffectHistory {
             let (at, theirs) = (Index(beacon.index), beacon.hash.as_slice());
             if let Some(ours) = self.hash_at(at).filter(|ours| ours.0 != theirs) {
                 let why = format!(
-                    "the replica is no longer in lockstep with its leader: at index {at} its hash is {ours}, \
-                     the leader's is {}",
+                    "the replica is {DIVERGED} with its leader: at index {at} its hash is {ours}, the \
+                     leader's is {}",
                     hex::encode(theirs)
                 );
                 return Err(HashMismatch { at, why });
@@ -249,7 +292,8 @@ impl EffectHistory {
     pub fn hash_at(&self, index: Index) -> Option<StateHash> {
         // Entries without a batch advance the index and keep the hash.
         let after = self.passed.partition_point(|passed| passed.index <= index);
-        after.checked_sub(1).map(|last| self.passed[last].hash)
+        let pinned = || self.pinned.iter().find(|pinned| pinned.index == index).map(|pinned| pinned.hash);
+        after.checked_sub(1).map(|last| self.passed[last].hash).or_else(pinned)
     }
 
     /// The hash that a leader has to check now, if a check is due. `machines` share the node's memory.
@@ -363,6 +407,18 @@ mod tests {
         assert_eq!(found.at, Index(3));
         let why = found.why;
         assert!(why.contains("index 3") && why.contains("0707") && why.contains("0808"), "{why}");
+    }
+
+    #[test]
+    fn only_overruled_checks_pass_and_the_hashes_before_them_are_kept() {
+        let mut effect_history = EffectHistory::at(&applied_at(3, 7), EffectBudget::default());
+        let wrong = batch(&applied_at(3, 8));
+        effect_history.overrule(&applied_at(3, 7), Index(6));
+        assert_eq!(effect_history.check_next(&applied_at(5, 7), &wrong), Ok(()));
+        assert!(effect_history.check_next(&applied_at(6, 7), &wrong).is_err());
+        (7..=7 + REMEMBERED as u64).for_each(|index| effect_history.note(&applied_at(index, 7)));
+        let is_known = [3, 4, 5, 6].map(|index| effect_history.hash_at(Index(index)).is_some());
+        assert_eq!(is_known, [true, false, true, false]);
     }
 
     #[test]

@@ -21,6 +21,7 @@ use crate::node::replica::calls::LogBuffers;
 use crate::node::replica::consistency_check::EffectBudget;
 use crate::node::replica::crash_reasons::CrashReasons;
 use crate::node::replica::damage::Damage;
+use crate::node::replica::disputes::Disputes;
 use crate::node::replica::inline_sync::InlineSync;
 use crate::node::replica::leader_wait::LeaderWaitQueue;
 use crate::node::replica::log_holds::LogHolds;
@@ -52,6 +53,8 @@ pub struct NodeContext {
     pub log_reader: LogReader,
     /// The entries that backups have yet to archive.
     pub log_holds: LogHolds,
+    /// The hashes that need further votes.
+    pub(in crate::node) disputes: Disputes,
     /// All machines' rows.
     pub state: Arc<StateDb>,
     /// Snapshots of machines.
@@ -116,6 +119,7 @@ pub struct NodeContext {
 thread_safe!(NodeContext: name, log, log_reader, log_holds, state, snapshots, raft_loop, net, query_cache,
     background_tasks, roles, unchecked, activity, fairness, leader_wait, watch_budget, incoming, work,
     effect_budget, speculations, inline_sync, disks, clock, metrics, unflushed_bytes, ready, failure,
+    disputes,
     interrupted, log_buffers, function_names, crash_reasons, cluster_clock, vitals, damage, streamed);
 
 impl NodeContext {
@@ -189,6 +193,7 @@ impl NodeContext {
     }
 
     /// Truncates a group's log up to `to`. Entries that a backup holds remain, unless the disk is full.
+    /// During a tie all remain, unless it is nearly full.
     pub fn truncate_log(&self, group: GroupId, to: Index) {
         self.raft_loop.send(RaftRequest::Input(Input::Truncate { group, to: self.unheld(group, to) }));
     }
@@ -199,6 +204,9 @@ impl NodeContext {
     }
 
     fn unheld(&self, group: GroupId, to: Index) -> Index {
+        if self.disputes.holds_log(group) && self.disks.own() < DiskLevel::Low {
+            return Index(0);
+        }
         let held = self.log_holds.limit(group).filter(|_| self.disks.own() < DiskLevel::Full);
         held.map_or(to, |held| held.min(to))
     }

@@ -7,7 +7,17 @@ use super::damage::DAMAGED;
 use crate::messages::divergence::Explanation;
 use crate::node::replica::consistency_check::HashMismatch;
 
-/// Why a replica halted. Kept until the state is replaced.
+/// The words by which every release reports a replica that has halted over a difference. Other nodes look for
+/// them.
+pub const DIVERGED: &str = "no longer in lockstep";
+
+/// The same for any other replica that waits for the leader's state.
+pub const RESEEDING: &str = "it is being reseeded";
+
+/// The same for a replica against which an operator has decided a tie.
+pub const DISCARDED: &str = "an operator has discarded its state";
+
+/// Why a replica halted. Kept until the state is replaced, or its hash wins a vote.
 #[derive(Clone, PartialEq, Message)]
 pub struct HaltRecord {
     /// The reason, as a sentence.
@@ -33,6 +43,13 @@ impl HaltRecord {
     /// The record of a replica whose hash differs from the leader's.
     pub fn differs(found: &HashMismatch) -> HaltRecord {
         HaltRecord { contradicted: Some(found.at.0), ..HaltRecord::new(&found.why) }
+    }
+
+    /// The record of a replica against which an operator has decided a tie.
+    pub fn discarded() -> HaltRecord {
+        HaltRecord::new(&format!(
+            "{DISCARDED} to break a tie; if no copy arrives, run statehouse machine reseed"
+        ))
     }
 
     /// The record of a replica with a damaged file, which `problem` names.

@@ -11,6 +11,7 @@
 //! - `open`: opens a replica; `machine`, `registry`: the open machines; `stored_queries`: queries of stored
 //!   ones
 //! - `consistency_check`: compares hashes with the leader; `halt_record`: the stored reason of a halt
+//! - `disputes`: the hashes that need further votes
 //! - `damage`: the damage that is known and not healed
 //! - `inline_sync`: syncs the log for a lone command on its connection's thread
 //! - `leader_wait`: holds requests while their group has no leader
@@ -30,6 +31,7 @@ pub(in crate::node) mod consistency_check;
 pub(in crate::node) mod context;
 pub(in crate::node) mod crash_reasons;
 pub(in crate::node) mod damage;
+pub(in crate::node) mod disputes;
 pub(in crate::node) mod halt_record;
 pub(in crate::node) mod inline_sync;
 pub(in crate::node) mod leader_wait;

@@ -158,6 +158,9 @@ pub fn open_replica(
     if let Some(note) = note {
         tracing::warn!(%group, why = note.why, "the machine stays halted here");
         replica.halt(&note.why, note.end());
+        if note.contradicted.is_some() {
+            context.disputes.suspect(group);
+        }
         requests.push(RaftRequest::Input(Input::Halted { group, halted: true }));
     }
     context.raft_loop.send_all(requests);

@@ -25,11 +25,12 @@ const TURN_MACHINES: usize = 1_000;
 pub enum Sweeper {
     Upkeep = 0,
     Leases = 1,
+    Hashes = 2,
 }
 
 /// For each sweep, the groups that have been active since its last round.
 #[derive(Default)]
-pub struct Activity([Mutex<Vec<GroupId>>; 2]);
+pub struct Activity([Mutex<Vec<GroupId>>; 3]);
 
 impl Activity {
     /// Records that a replica has published a new state.

@@ -69,7 +69,7 @@ pub struct RpcRequest {
     #[prost(
         oneof = "RpcMethod",
         tags = "1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,20,21,22,23,24,25,26,27,28,29,\
-            40,41,43,45,46,47,48,49,50,51"
+            40,41,43,45,46,47,48,49,50,51,60"
     )]
     pub question: Option<RpcMethod>,
 }
@@ -197,6 +197,19 @@ pub enum RpcMethod {
     /// to 0.4.0 refuse the request.
     #[prost(message, tag = "50")]
     VoteOnHash(LogPosition),
+    /// Take the vote from a replica in a tie. From cluster version 11 on.
+    #[prost(message, tag = "60")]
+    Discard(Discard),
+}
+
+/// The parameters of [`RpcMethod::Discard`].
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Discard {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    /// The replica's node: the receiver, or a node that is away.
+    #[prost(uint64, tag = "2")]
+    pub node: u64,
 }
 
 /// The parameters of [`RpcMethod::Leases`].

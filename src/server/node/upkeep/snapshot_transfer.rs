@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -40,6 +41,14 @@ const RESUMES_MAX: u32 = 25;
 
 /// Attempts to get the metadata of a state that the raft loop does not know to be applied yet.
 const HEAD_TRIES: u32 = 100;
+
+/// A snapshot waits this long for the end of a tie, in steps of the second duration. Then the group asks
+/// again.
+const TIE_WAIT: Duration = Duration::from_secs(10);
+const TIE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A vote on the sender's hash, which fails if its state must not be copied.
+type Vote = BoxFuture<'static, Result<(), Error>>;
 
 /// Sends snapshots to other nodes, and receives theirs.
 pub(in crate::node) struct SnapshotTransfers {
@@ -72,10 +81,11 @@ impl SnapshotTransfers {
         self.turns.lock().entry(group).or_default().clone()
     }
 
-    /// Starts to send a snapshot, unless one is already on its way to the replica.
-    pub fn start_sending(self: &Arc<Self>, wanted: SnapshotWanted) {
+    /// Starts to send a snapshot, unless one is already on its way to the replica. The `vote` runs once the
+    /// snapshot is made, so that it covers the whole snapshot.
+    pub fn start_sending(self: &Arc<Self>, wanted: SnapshotWanted, vote: Vote) {
         if self.receivers.lock().insert((wanted.group, wanted.to)) {
-            self.lifecycle.spawn(self.clone().send_snapshot(wanted));
+            self.lifecycle.spawn(self.clone().send_snapshot(wanted, vote));
         }
     }
 
@@ -88,14 +98,18 @@ impl SnapshotTransfers {
         let turn = self.turn(wanted.group);
         let _of_group = turn.lock().await;
         // Fails if the caller is gone.
-        let _ = waiter.send(self.make_and_offer(&wanted, true).await.map(drop));
+        let _ = waiter.send(self.make_and_offer(&wanted, None).await.map(drop));
     }
 
-    async fn send_snapshot(self: Arc<Self>, wanted: SnapshotWanted) {
+    async fn send_snapshot(self: Arc<Self>, wanted: SnapshotWanted, vote: Vote) {
         let SnapshotWanted { group, to, node, .. } = wanted;
-        let turn = self.turn(group);
-        let _of_group = turn.lock().await;
-        let sent = self.make_and_offer(&wanted, false).await;
+        let send = async {
+            self.wait_untied(group, node).await?;
+            let turn = self.turn(group);
+            let _of_group = turn.lock().await;
+            self.make_and_offer(&wanted, Some(vote)).await
+        };
+        let sent = send.await;
         let arrived = sent.is_ok();
         match sent {
             Ok(index) => tracing::info!(%group, %node, %index, "sent a snapshot"),
@@ -106,18 +120,43 @@ impl SnapshotTransfers {
         self.context.raft_loop.send(RaftRequest::Input(Input::SnapshotSent { group, to, arrived }));
     }
 
-    async fn make_and_offer(self: &Arc<Self>, wanted: &SnapshotWanted, reseed: bool) -> Result<Index, Error> {
+    /// Waits until a group is in no tie. A copy would give one side a second vote.
+    async fn wait_untied(&self, group: GroupId, receiver: NodeId) -> Result<(), Error> {
+        let disputes = &self.context.disputes;
+        disputes.note_stranded(group, receiver);
+        let untied = async {
+            while disputes.tie(group).is_some() {
+                tokio::time::sleep(TIE_INTERVAL).await;
+            }
+        };
+        let tied = |_| Error::Unavailable("the replicas are tied: see `statehouse doctor`".into());
+        tokio::time::timeout(TIE_WAIT, untied).await.map_err(tied)
+    }
+
+    /// Without a `vote`, the snapshot reseeds a replica, and the caller has held the vote.
+    async fn make_and_offer(
+        self: &Arc<Self>,
+        wanted: &SnapshotWanted,
+        vote: Option<Vote>,
+    ) -> Result<Index, Error> {
         let SnapshotWanted { group, to, node, term, least } = *wanted;
+        let reseed = vote.is_none();
         let (applied_state, raft_head) = self.make_snapshot(group, least, reseed).await?;
-        tracing::info!(
-            %group, %node, index = %applied_state.index, reseed,
-            "sending a snapshot to another replica"
-        );
         let from = self.router.group_status(group).await.map(|status| status.replica);
         let from = from.ok_or_else(|| Error::Unavailable("the group was closed".into()))?;
         let mut offer = SnapshotOffer::new(group, (from, to), term, &raft_head, applied_state.time);
         offer.reseed = reseed;
-        let result = self.router.ask(node, RpcMethod::TakeSnapshot(offer), TRANSFER_TIMEOUT).await;
+        let send = async {
+            if let Some(vote) = vote {
+                vote.await?;
+            }
+            tracing::info!(
+                %group, %node, index = %applied_state.index, reseed,
+                "sending a snapshot to another replica"
+            );
+            self.router.ask(node, RpcMethod::TakeSnapshot(offer), TRANSFER_TIMEOUT).await
+        };
+        let result = send.await;
         let context = self.context.clone();
         let delete = move || context.snapshots.drop_outgoing(group, applied_state.index);
         background::blocking("deleting a sent snapshot", delete).await??;
@@ -261,8 +300,8 @@ impl SnapshotTransfers {
         }
     }
 
-    /// Checks that the replica is halted before `index`. That cannot change meanwhile: only a snapshot ends
-    /// it, and the caller has marked the group as receiving one.
+    /// Checks that the replica is halted before `index`. No vote ends that halt meanwhile, because the caller
+    /// has marked the group as receiving a snapshot.
     fn check_reseed(&self, group: GroupId, index: Index) -> Result<(), Error> {
         let replica = self.registry.replica_of(group);
         let at = replica

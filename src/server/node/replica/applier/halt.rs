@@ -1,5 +1,5 @@
 //! Halts a machine that this node cannot continue, and resumes it: another attempt after a fault of this
-//! computer, or a snapshot that replaces the state.
+//! computer or after a vote for its hash, or a snapshot that replaces the state.
 //!
 //! Promises: a halted machine skips entries, but its log keeps them until they are applied. A replica that
 //! leads leaves the leadership to one that is not halted. A replica stays halted during an attempt.
@@ -45,6 +45,9 @@ impl Applier {
         };
         replica.halt(&note.why, note.end());
         recorded?;
+        if note.contradicted.is_some() {
+            context.disputes.suspect(group);
+        }
         for committed in self.stalled.drain(..) {
             self.passed_over = committed.entry.index;
             refuse(committed.waiters, &halted_here(&note.why));
@@ -52,6 +55,16 @@ impl Applier {
         self.verdicts = Verdicts::default();
         replica.backlog().note_pass(self.passed(), false);
         self.report_halted(true, context);
+        Ok(())
+    }
+
+    /// Turns a halt over a difference into one that the next attempt ends. That attempt passes the hash
+    /// checks in the skipped entries.
+    pub fn overrule_halt(&mut self, replica: &Replica, context: &NodeContext) -> Result<(), Fault> {
+        context.state.forget_halted(self.group)?;
+        let last = self.passed();
+        self.effect_history.overrule(&self.applied_state, last);
+        replica.halt("its hash has won the vote, and it is about to run again", HaltEnd::Retry);
         Ok(())
     }
 
@@ -199,6 +212,8 @@ impl Applier {
         snapshot: &SnapshotHead,
         context: &NodeContext,
     ) -> Result<(), Error> {
+        // A halt may have ended since the snapshot was accepted. The entries after it are then applied again.
+        self.passed_over = self.passed();
         // The snapshot contains the effects of all waiting entries.
         replica.set_lacks(None);
         for committed in self.stalled.drain(..) {

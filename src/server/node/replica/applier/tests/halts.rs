@@ -8,13 +8,14 @@ use parking_lot::Mutex;
 
 use super::{Rig, until};
 use crate::error::Fault;
-use crate::id::Digest;
+use crate::id::{Digest, StateHash};
 use crate::machine::guest::{Components, Guest, Unready};
 use crate::machine::resident::Resident;
 use crate::machine::stored::Stored;
 use crate::node::module_cache::components::MachineComponents;
 use crate::node::replica::Replica;
 use crate::node::replica::applier::Executor;
+use crate::node::replica::consistency_check::HashAt;
 
 /// The components of a machine on a computer that has no memory for them at first.
 #[derive(Clone)]
@@ -79,6 +80,25 @@ async fn a_resident_replica_without_memory_for_its_snapshot_is_halted() {
     assert!(error.to_string().contains("no memory"), "{error}");
     shortage.end(&replica).await;
     for rig in rigs {
+        rig.node.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicas_that_a_wrong_hash_in_the_log_has_halted_run_again_by_their_own_votes() {
+    let rigs = Rig::three("courier").await;
+    let replicas = Vec::from_iter(rigs.iter().map(|rig| rig.machine().0));
+    let index = rigs[0].node.apply("m", "add 1".into()).await.unwrap().index;
+    let wrong = HashAt { index, hash: StateHash([9; 32]) }.beacon();
+    let leader = replicas.iter().position(|replica| replica.is_leader()).unwrap();
+    let error = rigs[leader].node.parts.router.propose_here(replicas[0].group, &wrong).await.err().unwrap();
+    assert!(error.to_string().contains("no longer in lockstep"), "{error}");
+
+    let runs =
+        |replica: &Arc<Replica>| replica.halted().is_none() && replica.read_state().applied.index > index;
+    until("all replicas have passed the check", async || replicas.iter().all(runs)).await;
+    for rig in rigs {
+        assert_eq!(rig.node.parts.base.context.state.halted_note(replicas[0].group).unwrap(), None);
         rig.node.shutdown().await;
     }
 }

@@ -1,0 +1,178 @@
+//! The replicas on this node whose hashes are in dispute: those in a tie, and those that have halted over a
+//! difference.
+//!
+//! Only a replica that computes its own state can break a tie. A copy of one side would merely repeat that
+//! side's vote. So during a tie, the node keeps the log for the replicas that have yet to vote, and sends no
+//! snapshot. The ties are stored, because the opponent may be away after a restart.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::error::Fault;
+use crate::id::{GroupId, NodeId};
+use crate::messages::divergence::Explanation;
+use crate::storage::directory::Directory;
+
+/// A vote in which replicas differ and no hash has won. The numbers are the ids of nodes. A stored format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tie {
+    /// The replicas that have voted.
+    pub parties: BTreeSet<u64>,
+    /// Those that differ from the subject of the vote, each with an index at which it did.
+    pub dissenters: BTreeMap<u64, u64>,
+    /// The replicas that may still vote.
+    pub awaited: BTreeSet<u64>,
+}
+
+impl Tie {
+    /// States the problem and the remedy. `machine` is `None` for the catalog.
+    ///
+    /// Only the operator can know which side is wrong, so no command here names a node to discard.
+    pub fn describe(&self, machine: Option<&str>, name_of: impl Fn(NodeId) -> String) -> String {
+        let names = |nodes: &BTreeSet<u64>| {
+            let mut names = Vec::from_iter(nodes.iter().map(|node| name_of(NodeId(*node))));
+            names.sort();
+            names.join(" and ")
+        };
+        let choice = match machine {
+            Some(name) => format!(
+                "find the wrong side with `statehouse machine explain {name} --node FOLLOWER`, and discard \
+                 it with `statehouse machine reseed {name} --node WRONG --break-tie`"
+            ),
+            None => "find the faulty computer, and `statehouse member remove` its node".to_owned(),
+        };
+        let remedy = match self.awaited.is_empty() {
+            true => format!("No other replica can decide: {choice}"),
+            false => format!(
+                "Start {}, or let it catch up: its hash decides. Only if that is impossible, {choice}",
+                names(&self.awaited)
+            ),
+        };
+        format!(
+            "the replicas of {} on {} are tied: their hashes differ, and none has a majority. Answers may be \
+             wrong, and no state is copied meanwhile. {remedy}",
+            machine.unwrap_or("the catalog"),
+            names(&self.parties)
+        )
+    }
+}
+
+/// A tie, with the findings that a restart may forget.
+struct KnownTie {
+    tie: Tie,
+    /// The replicas that need entries which this node's log no longer has.
+    stranded: BTreeSet<u64>,
+    /// Where this replica diverged from its leader.
+    explanation: Option<Explanation>,
+}
+
+/// The disputes of a node.
+#[derive(Default)]
+pub struct Disputes {
+    ties: Mutex<BTreeMap<GroupId, KnownTie>>,
+    /// The replicas that have halted over a difference.
+    suspects: Mutex<BTreeSet<GroupId>>,
+    /// Held while the ties are stored, so that the latest ones are written last.
+    saving: Mutex<()>,
+}
+
+impl Disputes {
+    /// Reads the stored ties. If that fails, the next votes find those again whose parties run.
+    pub fn load(directory: &Directory) -> Disputes {
+        let disputes = Disputes::default();
+        let parse = |line: String| serde_json::from_str(&line).map_err(|why| why.to_string());
+        let line = directory.read_ties().map_err(|why| why.to_string());
+        let ties: Result<BTreeMap<u64, Tie>, String> =
+            line.and_then(|line| line.map_or(Ok(BTreeMap::new()), parse));
+        match ties {
+            Ok(ties) => {
+                for (group, tie) in ties {
+                    disputes.note_tie(GroupId(group), tie);
+                }
+            }
+            Err(why) => tracing::error!(why, "cannot read the stored ties: run `statehouse machine verify`"),
+        }
+        disputes
+    }
+
+    /// Stores the ties durably. Blocks.
+    pub fn save(&self, directory: &Directory) -> Result<(), Fault> {
+        let _saving = self.saving.lock();
+        let ties = BTreeMap::from_iter(self.ties().into_iter().map(|(group, tie)| (group.0, tie)));
+        let line = serde_json::to_string(&ties).map_err(|why| Fault::new(why.to_string()))?;
+        directory.write_ties(&line).map_err(|why| Fault::new(why.to_string()))
+    }
+
+    /// The groups that need further votes.
+    pub fn groups(&self) -> BTreeSet<GroupId> {
+        let mut groups = self.suspects.lock().clone();
+        groups.extend(self.ties.lock().keys());
+        groups
+    }
+
+    /// Records that a replica has halted over a difference.
+    pub fn suspect(&self, group: GroupId) {
+        self.suspects.lock().insert(group);
+    }
+
+    pub fn end_suspicion(&self, group: GroupId) {
+        self.suspects.lock().remove(&group);
+    }
+
+    pub fn tie(&self, group: GroupId) -> Option<Tie> {
+        self.ties.lock().get(&group).map(|known| known.tie.clone())
+    }
+
+    pub fn ties(&self) -> Vec<(GroupId, Tie)> {
+        self.ties.lock().iter().map(|(group, known)| (*group, known.tie.clone())).collect()
+    }
+
+    /// Records the result of a tied vote. Returns whether that has changed anything.
+    pub fn note_tie(&self, group: GroupId, mut tie: Tie) -> bool {
+        let mut ties = self.ties.lock();
+        let Some(known) = ties.get_mut(&group) else {
+            ties.insert(group, KnownTie { tie, stranded: BTreeSet::new(), explanation: None });
+            return true;
+        };
+        for (node, index) in &mut tie.dissenters {
+            *index = known.tie.dissenters.get(node).map_or(*index, |first| *first.min(index));
+        }
+        tie.awaited.retain(|node| !known.stranded.contains(node));
+        std::mem::replace(&mut known.tie, tie) != known.tie
+    }
+
+    /// Returns whether the group was in a tie.
+    pub fn end_tie(&self, group: GroupId) -> bool {
+        self.ties.lock().remove(&group).is_some()
+    }
+
+    /// Records that a node's replica needs a snapshot, so that it cannot break a tie.
+    pub fn note_stranded(&self, group: GroupId, node: NodeId) {
+        if let Some(known) = self.ties.lock().get_mut(&group) {
+            known.stranded.insert(node.0);
+            known.tie.awaited.remove(&node.0);
+        }
+    }
+
+    /// Forgets the vote of a replica that is away. Returns whether it had one.
+    pub fn dismiss(&self, group: GroupId, node: NodeId) -> bool {
+        self.ties.lock().get_mut(&group).is_some_and(|known| known.tie.dissenters.remove(&node.0).is_some())
+    }
+
+    /// Whether a replica that could break a tie may need the group's log.
+    pub fn holds_log(&self, group: GroupId) -> bool {
+        self.ties.lock().get(&group).is_some_and(|known| !known.tie.awaited.is_empty())
+    }
+
+    pub fn explanation(&self, group: GroupId) -> Option<Explanation> {
+        self.ties.lock().get(&group)?.explanation.clone()
+    }
+
+    pub fn keep_explanation(&self, group: GroupId, explanation: Explanation) {
+        if let Some(known) = self.ties.lock().get_mut(&group) {
+            known.explanation.get_or_insert(explanation);
+        }
+    }
+}
