@@ -147,6 +147,14 @@ impl ConsistencyChecker {
         }
     }
 
+    /// Fails unless the replica on a node serves, and its hash wins the vote or has no opponent.
+    pub async fn check_source(&self, source: NodeId, group: GroupId) -> Result<(), Error> {
+        match self.vote_on_leader(group, Some(source)).await? {
+            Some((_, _, HashTally::Confirmed(_) | HashTally::Unopposed)) => Ok(()),
+            _ => Err(Error::Unavailable("its hash has not won the vote".into())),
+        }
+    }
+
     /// Fails if a node offers a snapshot while the vote on its hash is tied or lost. From the cluster version
     /// with checked copies on, every sender has checked that itself.
     pub async fn check_sender(&self, sender: NodeId, group: GroupId) -> Result<(), Error> {

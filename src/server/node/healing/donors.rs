@@ -82,7 +82,8 @@ impl Healer {
             replica.ok_or_else(|| Error::Unavailable("the replica is not open on its node".into()))?;
         // The answer has the index that it has reached.
         let _ = tokio::time::timeout(INDEX_WAIT, replica.wait_applied(least)).await;
-        let is_serving = replica.halted().is_none();
+        // A copy would give one side of a tie a second vote.
+        let is_serving = replica.halted().is_none() && self.context.disputes.tie(group).is_none();
         let state = self.context.state.clone();
         let read = move || -> Result<_, Error> {
             let rows = state.snapshot_view(group);

@@ -270,6 +270,7 @@ impl Healer {
             }
         }
         self.wait_for_log(replica, donor.state.index).await?;
+        self.consistency.check_source(donor.node, replica.group).await?;
         let repair = Repair { before: own.state, after: donor.state, changes, holes: Holes::default() };
         self.with(replica, move |replica, context| write(replica, repair, context)).await
     }

@@ -22,6 +22,7 @@ pub struct RepairAnswer {
     /// The applied state that was pinned; empty if the replica's rows belong to no known index.
     #[prost(bytes = "vec", tag = "1")]
     pub applied_state: Vec<u8>,
+    /// Whether the replica serves, and its hash is not in dispute.
     #[prost(bool, tag = "2")]
     pub is_serving: bool,
     #[prost(bool, tag = "3")]
