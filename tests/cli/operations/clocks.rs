@@ -115,6 +115,22 @@ fn a_start_with_a_wrong_clock_and_the_advised_rewind_expire_nothing() {
 }
 
 #[test]
+fn a_recovery_with_a_wrong_clock_expires_no_key() {
+    let root = directory();
+    let clocks = Clocks::new(root.path());
+    let node = clocks.start_alone().with_machine("sum", &component("counter"));
+    fill(&node);
+    node.stop();
+    clocks.set(0, 2 * DAY_S);
+    let mut recover = program();
+    recover.args(["recover", "--data-dir", &path(root.path(), "a"), "--yes"]);
+    run_with(&mut clocks.show(0, recover), b"").ok();
+    let node = clocks.start_alone();
+    assert_eq!(["10", "1"].map(|number| add(&node, number)), ["11", "1"]);
+    assert_has(node.run(["machine", "show", "sum"]).ok(), &["\nkept      "]);
+}
+
+#[test]
 fn machines_follow_a_step_of_most_clocks_only_if_it_lasts_and_nothing_expires() {
     let root = directory();
     let clocks = Clocks::new(root.path());
