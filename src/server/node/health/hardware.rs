@@ -57,8 +57,8 @@ impl Health {
         }
         if let Some(names) = listed(silent.iter().map(|member| member.name.clone()).collect()) {
             return Some(Problem::Warning(format!(
-                "cannot reach the nodes {names}: start them, check the network, or `statehouse member \
-                 remove` them"
+                "cannot reach the nodes {names}: start them, or check the network. Only if one is lost for \
+                 good, `statehouse member remove` it, which gives up its copies and its votes"
             )));
         }
         let names =
