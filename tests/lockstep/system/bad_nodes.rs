@@ -118,23 +118,24 @@ pub fn flip_bits(system: &mut System) {
     let cluster = &mut trial.system.cluster;
     let data = cluster.data(node).clone();
     cluster.stop(node);
-    let logged = cluster.log_text(node).len();
     let (tables, modules) =
         (files_with(&data.join("state"), "sst"), files_with(&data.join("modules"), "wasm"));
     match hits_all {
         true => tables.iter().for_each(|table| flip_bit(table, 0)),
         false => flip_bit(&tables[0], 20),
     }
+    let damaged = Vec::from_iter(tables.iter().map(|table| fs::read(table).ok()));
     let intact = Vec::from_iter(modules.iter().map(|module| fs::read(module).ok()));
     modules.iter().for_each(|module| flip_bit(module, 50));
     cluster.begin(&[node]);
     WAIT.until("the node has healed itself", || {
         trial.witnesses.longest_pauses();
         // A block that has only the rows of deleted machines is never read.
-        let is_salvaged = !hits_all
-            || trial.system.cluster.log_text(node)[logged..].contains("copying the intact machines");
+        let is_salvaged =
+            !hits_all || tables.iter().zip(&damaged).all(|(table, damaged)| fs::read(table).ok() != *damaged);
+        let is_set_aside = |entry: fs::DirEntry| entry.file_name().to_string_lossy().starts_with("state.");
         is_salvaged
-            && !data.join("state.damaged-1").exists()
+            && !data.read_dir().unwrap().flatten().any(is_set_aside)
             && modules.iter().map(|it| fs::read(it).ok()).eq(intact.clone())
     });
     trial.end();
