@@ -30,7 +30,9 @@ fn first_alternative(text: &str) -> impl Iterator<Item = &str> {
     let first_command = text.find("`statehouse ").unwrap_or(text.len());
     let remedy = &text[text[..first_command].rfind(": ").unwrap_or(0)..];
     let end = ALTERNATIVES.iter().filter_map(|words| remedy.find(words)).min().unwrap_or(remedy.len());
-    remedy[..end].split('`').skip(1).step_by(2).filter_map(|quoted| quoted.strip_prefix("statehouse "))
+    let quoted = remedy[..end].split('`').skip(1).step_by(2);
+    // The operator consults `doctor` again in any case.
+    quoted.filter_map(|it| it.strip_prefix("statehouse ")).filter(|command| *command != "doctor")
 }
 
 /// Fills in the machines and the node.
