@@ -10,7 +10,7 @@ use super::vault::{COLD, random_bytes};
 use crate::cluster::WAIT_TIMEOUT;
 use crate::hardware::Unreadable;
 use crate::harness::damage::{FlippedBit, bytes_of_files};
-use crate::harness::small_disk::SmallDisk;
+use crate::harness::small_disk::{SmallDisk, occupy};
 use crate::system::trial::{create, finish};
 use crate::system::{System, WAIT};
 
@@ -32,6 +32,15 @@ const BALLAST_MIB: usize = 24;
 
 /// The limits on free space, which are made for large disks, at the scale of the small one.
 const SMALL_DISK_SETTINGS: &str = "[storage]\ndisk_free_bytes_min = 2097152\ndisk_reserve_bytes = 0";
+
+/// The files that fill a small disk.
+#[derive(Clone, Copy)]
+pub enum Content {
+    /// The free space is about a third of the state's size.
+    OnlyNode,
+    /// Another program has files too. The free space is two thirds of the state's size.
+    AlsoOthers,
+}
 
 /// The rows that are damaged on the nodes.
 #[derive(Clone, Copy)]
@@ -152,7 +161,7 @@ pub fn flip_briefly(system: &mut System) {
 }
 
 /// The damaged nodes have disks that are 80 % full, with no room for a second copy of the state.
-pub fn flip_on_small_disks(system: &mut System, nodes: Nodes) {
+pub fn flip_on_small_disks(system: &mut System, nodes: Nodes, content: Content) {
     let mut drill = Drill::begin(system, NODES);
     create(drill.system, BALLAST, "builtin:kv");
     (0..BALLAST_MIB).for_each(|row| add_ballast(&mut drill, row));
@@ -168,7 +177,7 @@ pub fn flip_on_small_disks(system: &mut System, nodes: Nodes) {
     });
     // After this write, the log preallocates its files.
     add_ballast(&mut drill, BALLAST_MIB);
-    struck.iter().zip(&disks).for_each(|(&node, disk)| shrink(&drill, node, disk));
+    struck.iter().zip(&disks).for_each(|(&node, disk)| fill(&drill, node, disk, content));
     let starts = |drill: &Drill, node| drill.system.cluster.hardware().starts(node);
     let before = Vec::from_iter(struck.iter().map(|&node| starts(&drill, node)));
     drill.start_teller();
@@ -194,14 +203,20 @@ fn add_ballast(drill: &mut Drill, row: usize) {
     });
 }
 
-/// Waits until a disk's files have stopped growing, and shrinks it until they fill 80 % of it.
-fn shrink(drill: &Drill, node: usize, disk: &SmallDisk) {
+/// Waits until a disk's files have stopped growing, and then leaves a fifth of it free.
+fn fill(drill: &Drill, node: usize, disk: &SmallDisk, content: Content) {
     let mut used_bytes = 0;
     WAIT.every_ms(1_500).until("the disk is at rest", || {
         std::mem::replace(&mut used_bytes, disk.used_bytes()).abs_diff(used_bytes) < 1 << 20
     });
-    disk.resize(&(used_bytes / 4 * 5).to_string());
-    let state_bytes = bytes_of_files(&drill.system.cluster.data(node).join("state"), "sst");
-    drill.system.operator.note(&format!("{used_bytes} bytes are used, {state_bytes} by the state"));
-    assert!(state_bytes > used_bytes / 4, "a copy of {state_bytes} bytes fits beside {used_bytes}");
+    let data = drill.system.cluster.data(node);
+    let state_bytes = bytes_of_files(&data.join("state"), "sst");
+    let free_bytes = match content {
+        Content::OnlyNode => used_bytes / 4,
+        Content::AlsoOthers => (used_bytes / 4).max(state_bytes / 3 * 2),
+    };
+    disk.resize(&(5 * free_bytes).to_string());
+    occupy(&data.join("other"), free_bytes);
+    drill.system.operator.note(&format!("{free_bytes} bytes are free, and the state has {state_bytes}"));
+    assert!(state_bytes > free_bytes, "a copy of {state_bytes} bytes fits into {free_bytes}");
 }

@@ -16,7 +16,7 @@ mod drill;
 mod states;
 mod vault;
 
-use self::disks::Rows;
+use self::disks::{Content, Rows};
 use self::drill::Nodes;
 use self::states::Comparison;
 use super::Step;
@@ -35,7 +35,9 @@ pub const STEPS: &[Step] = &[
         states::mislead(system, Nodes::BesideStopped, Comparison::ByVolume)
     }),
     ("conservation: bad blocks on all nodes", disks::flip_unread_rows),
-    ("conservation: small disk on one node", |system| disks::flip_on_small_disks(system, Nodes::One)),
+    ("conservation: small disk on one node", |system| {
+        disks::flip_on_small_disks(system, Nodes::One, Content::AlsoOthers)
+    }),
     ("conservation: most clocks briefly wrong", |system| clocks::jump_briefly(system, Nodes::Most)),
 ];
 
@@ -58,9 +60,14 @@ pub const FURTHER_STEPS: &[Step] = &[
     ("conservation: bad blocks beside a stopped node", |system| {
         disks::flip_read_rows(system, Nodes::BesideStopped, Rows::Same)
     }),
-    ("conservation: small disk on all nodes", |system| disks::flip_on_small_disks(system, Nodes::All)),
+    ("conservation: small disk on all nodes", |system| {
+        disks::flip_on_small_disks(system, Nodes::All, Content::AlsoOthers)
+    }),
     ("conservation: small disk beside a stopped node", |system| {
-        disks::flip_on_small_disks(system, Nodes::BesideStopped)
+        disks::flip_on_small_disks(system, Nodes::BesideStopped, Content::AlsoOthers)
+    }),
+    ("conservation: small disk with only the node's files", |system| {
+        disks::flip_on_small_disks(system, Nodes::One, Content::OnlyNode)
     }),
     ("conservation: wrong leader of a quiet machine", |system| {
         states::mislead(system, Nodes::One, Comparison::ByTime)
