@@ -9,7 +9,7 @@
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -75,6 +75,15 @@ pub struct DbOptions {
     pub open_files_max: i32,
 }
 
+/// Whether a database rewrites its files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Compactions {
+    On,
+    /// For a database that must run with a bad block, at which a compaction would stop it. Reads of the
+    /// latest rows then fail alone, too.
+    Off,
+}
+
 /// How far a scan over everything reads ahead in each file. RocksDB's own limit is a quarter of that.
 const READAHEAD_BYTES: usize = 1 << 20;
 
@@ -90,8 +99,7 @@ pub struct Db {
     failed: OnceLock<Fault>,
     /// The last read that has failed alone.
     bad_read: Mutex<Option<String>>,
-    /// Whether reads of the latest rows fail alone, too.
-    outlasts_bad_reads: AtomicBool,
+    compactions: Compactions,
     /// The bytes of each family that deleted ranges cover, until a compaction has freed them.
     deleted_bytes: Mutex<HashMap<FamilyName, u64>>,
     /// Options for reading the latest rows. Created once, because RocksDB allocates memory for each.
@@ -152,10 +160,16 @@ impl Db {
     }
 
     /// Opens the state database with `families`, and creates those that do not exist.
-    pub fn open_state(path: &Path, families: &[FamilyName], sizes: DbOptions) -> Result<Db, Error> {
+    pub fn open_state(
+        path: &Path,
+        families: &[FamilyName],
+        sizes: DbOptions,
+        compactions: Compactions,
+    ) -> Result<Db, Error> {
         manifest::restore_pointer(path).map_err(|e| io_fault("mending", path, &e))?;
         let mut options = state_options(sizes).map_err(|e| open_error("state", path, &e))?;
         compaction::fit_to_disk(&mut options, path);
+        options.set_disable_auto_compactions(compactions == Compactions::Off);
         let leases = Some(leases_options(&options, sizes));
         let db = Db::open("state", path, FamilyOptions { common: options, leases }, families);
         if let Err(why) = &db
@@ -164,7 +178,7 @@ impl Db {
         {
             DamageRecord::of(path).write(problem.trim_end_matches(REPAIR).trim_end())?;
         }
-        let db = db?;
+        let db = Db { compactions, ..db? };
         let failed = |e| Fault::new(format!("preparing {} failed: {e}", db.describe()));
         sst::prepare(path).map_err(failed)?;
         // Reads and writes take precedence over compaction. If it cannot keep up, RocksDB delays writes.
@@ -194,7 +208,7 @@ impl Db {
             path: path.to_owned(),
             failed: OnceLock::new(),
             bad_read: Mutex::default(),
-            outlasts_bad_reads: AtomicBool::new(false),
+            compactions: Compactions::On,
             deleted_bytes: Mutex::default(),
             latest: ReadOptions::default(),
             options,
@@ -394,15 +408,10 @@ impl Db {
         self.bad_read.lock().take()
     }
 
-    /// Lets reads of the latest rows fail alone, too.
-    pub fn outlast_bad_reads(&self) {
-        self.outlasts_bad_reads.store(true, Ordering::Relaxed);
-    }
-
     /// Stops the database if `fault` is that of a bad read of the latest rows. Without a further flush, the
     /// next start begins at an earlier index, from which it can reach that of another damaged replica.
     pub fn stop_after_read(&self, fault: Fault) -> Fault {
-        if self.outlasts_bad_reads.load(Ordering::Relaxed) { fault } else { self.stop_if_bad_read(fault) }
+        if self.compactions == Compactions::Off { fault } else { self.stop_if_bad_read(fault) }
     }
 
     /// Stops the database if `fault` is that of a read that has failed alone.

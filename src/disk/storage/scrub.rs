@@ -33,6 +33,29 @@ pub struct Skipped {
     pub(super) end: Vec<u8>,
 }
 
+impl Skipped {
+    /// All keys of a family that `reader` cannot read.
+    pub(super) fn all_in(reader: &FileReader, family: FamilyName) -> Vec<Skipped> {
+        let mut skipped = Vec::new();
+        let mut start = Vec::new();
+        while start[..] < *LAST_KEY {
+            let (is_readable, end) = first_page(reader, family, (&start, LAST_KEY));
+            skipped.extend((!is_readable).then(|| Skipped { family, start, end: end.clone() }));
+            start = end;
+        }
+        skipped
+    }
+}
+
+/// Whether the first keys of a range can be read, and the key at which that may change.
+fn first_page(reader: &FileReader, family: FamilyName, (start, end): (&[u8], &[u8])) -> (bool, Vec<u8>) {
+    let mut range = KeyRange::whole(Table::Store);
+    range.start = start.to_vec();
+    range.end = Some(end.to_vec());
+    let page = Page::read(&FileView::of_family(reader, family), &range);
+    (page.problem.is_none(), page.range.end.unwrap_or_else(|| end.to_vec()))
+}
+
 impl Scrub {
     pub(super) fn new(db: &Arc<Db>, families: &'static [FamilyName], start: &[u8], end: &[u8]) -> Scrub {
         let left = families.iter().map(|family| (*family, start.to_vec())).collect();
@@ -68,15 +91,14 @@ impl Scrub {
     pub fn skip_damage(&mut self) -> Result<Option<Skipped>, Error> {
         let reader = self.open(&self.db()?.table_files()?)?;
         let Some((family, start)) = self.left.pop_front() else { return Ok(None) };
-        let mut rest = KeyRange::whole(Table::Store);
-        rest.start.clone_from(&start);
-        rest.end = Some(self.end.clone());
-        let page = reader.ok().map(|reader| Page::read(&FileView::of_family(&reader, family), &rest));
-        if page.as_ref().is_some_and(|page| page.problem.is_none()) {
+        let (is_readable, end) = match reader {
+            Ok(reader) => first_page(&reader, family, (&start, &self.end)),
+            Err(_) => (false, self.end.clone()),
+        };
+        if is_readable {
             self.left.push_front((family, start));
             return Ok(None);
         }
-        let end = page.and_then(|page| page.range.end).unwrap_or_else(|| self.end.clone());
         if end < self.end {
             self.left.push_front((family, end.clone()));
         }

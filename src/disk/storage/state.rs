@@ -15,8 +15,8 @@
 //! - `packed`: the rows of a write; `buffer`: a machine's latest writes; `write_behind`: drains the buffers
 //! - `view`: reads a machine's rows; `row_cache`: caches them; `generation`: their key prefixes
 //! - `gaps`: skips deleted rows; `damage`: what the node does with a running database that has bad blocks
-//! - `salvage`: replaces a damaged database; `holes`: its unreadable rows; `set_aside`: its files, which
-//!   `file_view` reads
+//! - `salvage`: replaces a damaged database; `salvage_space`: the room for that; `holes`: its unreadable
+//!   rows; `set_aside`: its files, which `file_view` reads
 //!
 //! # Keys
 //! The prefix of the machine's current `Generation` (8 bytes), then the table's own key.
@@ -33,8 +33,9 @@ pub use self::packed::PackedRows;
 use self::row_cache::{RowAt, RowCache, Version};
 use self::view::{MachineRows, MachineView, TableScan};
 use self::write_behind::{DrainThread, SharedLayers, WriteBehind};
-use super::db::{Changes, Db, DbOptions, Durability, FamilyName, IncomingFile, SortedFile};
+use super::db::{Changes, Compactions, Db, DbOptions, Durability, FamilyName, IncomingFile, SortedFile};
 use super::directory::DirectoryLock;
+use super::space::DiskSpace;
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index};
 use crate::machine::batch::AppliedState;
@@ -50,6 +51,7 @@ pub mod holes;
 mod packed;
 mod row_cache;
 pub mod salvage;
+pub mod salvage_space;
 pub mod set_aside;
 mod view;
 mod write_behind;
@@ -75,11 +77,15 @@ const FILES_DROPPED: usize = 2;
 /// The write buffers are drained when they have one part in this many of the memory for memtables.
 const DRAIN_SHARE: usize = 8;
 
+/// Rows in memory take at most one part in this many of the disk's size, or else the minimum.
+const FLUSH_SHARE: u64 = 128;
+const FLUSH_BYTES_MIN: usize = 1 << 20;
+
 /// Memory and file limits of the state database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateSizes {
     /// Memory for rows that are not in files yet, for all machines together. Up to half as much again holds
-    /// the latest writes. Allocated on demand.
+    /// the latest writes. Allocated on demand, and at most a 128th of the disk's size.
     pub write_buffer_bytes: usize,
     /// Cache for blocks of files. As much again caches those of sessions, idempotency keys and other rows of
     /// the host, and half as much caches single rows. Allocated on demand.
@@ -91,6 +97,17 @@ pub struct StateSizes {
 impl Default for StateSizes {
     fn default() -> StateSizes {
         StateSizes { write_buffer_bytes: 32 << 20, block_cache_bytes: 32 << 20, open_files_max: 512 }
+    }
+}
+
+impl StateSizes {
+    /// Lowers the memory for rows on a disk of a few gigabytes. A flush writes it as whole files, and both a
+    /// compaction and a salvage need room for several of those.
+    fn fitted_to(self, directory: &Path) -> StateSizes {
+        let disk_bytes =
+            directory.ancestors().find_map(DiskSpace::of).map_or(u64::MAX, |disk| disk.total_bytes);
+        let bytes_max = usize::try_from(disk_bytes / FLUSH_SHARE).unwrap_or(usize::MAX).max(FLUSH_BYTES_MIN);
+        StateSizes { write_buffer_bytes: self.write_buffer_bytes.min(bytes_max), ..self }
     }
 }
 
@@ -145,6 +162,14 @@ impl StateDb {
     /// Opens the state in `directory`, and creates it if it does not exist. Rows of an interrupted
     /// replacement are dropped.
     pub fn open(directory: &Path, sizes: StateSizes) -> Result<(StateDb, Opened), Error> {
+        StateDb::open_with(directory, sizes, Compactions::On)
+    }
+
+    fn open_with(
+        directory: &Path,
+        sizes: StateSizes,
+        compactions: Compactions,
+    ) -> Result<(StateDb, Opened), Error> {
         if !directory.exists() {
             salvage::settle(directory)?;
         }
@@ -154,8 +179,9 @@ impl StateDb {
                 directory.display()
             )));
         }
+        let sizes = sizes.fitted_to(directory);
         let StateSizes { write_buffer_bytes, block_cache_bytes, .. } = sizes;
-        let db = Arc::new(open_db(directory, sizes)?);
+        let db = Arc::new(open_db(directory, sizes, compactions)?);
         let places = KeyPrefixes::read(&db)?;
         let opened = read_heads(&db, &places)?;
         let durable: BTreeMap<_, _> =
@@ -569,11 +595,11 @@ impl StateSnapshot {
     }
 }
 
-fn open_db(directory: &Path, sizes: StateSizes) -> Result<Db, Error> {
+fn open_db(directory: &Path, sizes: StateSizes, compactions: Compactions) -> Result<Db, Error> {
     let StateSizes { write_buffer_bytes, block_cache_bytes, open_files_max } = sizes;
     let sizes = DbOptions { write_buffer_bytes, block_cache_bytes, open_files_max };
     let families = Vec::from_iter(FAMILIES.into_iter().filter(|&family| family != FamilyName::DEFAULT));
-    Db::open_state(directory, &families, sizes)
+    Db::open_state(directory, &families, sizes, compactions)
 }
 
 fn family(table: Table) -> FamilyName {

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile, Options, Range, ReadOptions};
 
-use super::{Changes, Db, FamilyName};
+use super::{Changes, Compactions, Db, FamilyName};
 use crate::error::Fault;
 use crate::storage::space::DiskSpace;
 
@@ -122,7 +122,7 @@ impl Db {
     /// Compacts the keys of `family` for which files contain deletions. Blocks, for long on a large database.
     pub fn compact_deleted(&self, family: FamilyName) -> Result<(), Fault> {
         let (first, last) = deleted_keys(&self.files_of(family)?);
-        if first.is_some() {
+        if first.is_some() && self.compactions == Compactions::On {
             let mut options = CompactOptions::default();
             // Rows that a snapshot kept alive may have reached the last level together with their deletions.
             options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
@@ -168,7 +168,7 @@ mod tests {
     fn the_backlog_is_limited_and_then_returns_to_the_default() {
         let directory = tempfile::tempdir().unwrap();
         let sizes = DbOptions { write_buffer_bytes: 1 << 20, block_cache_bytes: 1 << 20, open_files_max: 64 };
-        let db = Db::open_state(directory.path(), &[], sizes).unwrap();
+        let db = Db::open_state(directory.path(), &[], sizes, Compactions::On).unwrap();
         let defaults = limits(directory.path());
         db.limit_backlog(FamilyName::DEFAULT, true).unwrap();
         assert_eq!(

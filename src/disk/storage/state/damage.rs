@@ -1,13 +1,22 @@
 //! Finds the bad blocks of the running state database, and stops it for a salvage.
 
+use std::path::Path;
+
 use super::holes::{Holes, KeyRange};
-use super::{FAMILIES, StateDb, family, generation, salvage};
-use crate::error::Fault;
+use super::{FAMILIES, Opened, StateDb, StateSizes, family, generation, salvage_space};
+use crate::error::{Error, Fault};
 use crate::id::GroupId;
 use crate::machine::view::Table;
+use crate::storage::db::Compactions;
 use crate::storage::scrub::{LAST_KEY, Scrub, Skipped};
 
 impl StateDb {
+    /// Opens a damaged state that cannot be salvaged yet. A bad block then fails only the reads that meet it.
+    #[doc(hidden)]
+    pub fn open_damaged(directory: &Path, sizes: StateSizes) -> Result<(StateDb, Opened), Error> {
+        StateDb::open_with(directory, sizes, Compactions::Off)
+    }
+
     /// Begins a pass over the checksums of one machine, or of all.
     #[doc(hidden)]
     pub fn scrub(&self, group: Option<GroupId>) -> Scrub {
@@ -39,22 +48,16 @@ impl StateDb {
         holes
     }
 
-    /// The bytes that the disk lacks for a salvage.
+    /// The bytes that the disk lacks for a salvage, by the keys that a scrub of all has `skipped`.
     #[doc(hidden)]
-    pub fn bytes_missing_for_salvage(&self) -> Result<u64, Fault> {
-        Ok(salvage::missing_bytes_for(self.db.path(), &self.db.table_files()?))
+    pub fn bytes_missing_for_salvage(&self, skipped: &[Skipped]) -> Result<u64, Fault> {
+        Ok(salvage_space::missing_bytes_for(self.db.path(), &self.db.table_files()?, skipped))
     }
 
     /// Takes the problem of the last read of a snapshot view that has met a bad block.
     #[doc(hidden)]
     pub fn take_bad_read(&self) -> Option<String> {
         self.db.take_bad_read()
-    }
-
-    /// Keeps the database running when a read of the latest rows meets a bad block.
-    #[doc(hidden)]
-    pub fn outlast_bad_reads(&self) {
-        self.db.outlast_bad_reads();
     }
 
     /// Stops the database for a salvage if a bad block has caused `fault`. Returns the fault to report.

@@ -17,6 +17,7 @@ use prost::Message;
 use super::file_view::FileView;
 use super::generation::{self, Generation};
 use super::holes::{Change, Holes, KeyRange, Page};
+use super::salvage_space::{step_bytes, unneeded};
 use super::set_aside::{SetAside, rename, sync_parent};
 use super::{FAMILIES, HALTED_KEY, StateSizes, delete_rows, family, open_db};
 use crate::error::{Error, Fault};
@@ -24,22 +25,14 @@ use crate::id::{GroupId, Index};
 use crate::machine::batch::AppliedState;
 use crate::machine::view::{Direction, Span, Table, View};
 use crate::storage::atomic_file::{NewFile, io_fault, remove_if_there};
-use crate::storage::db::{Db, Durability, FileError, FileReader, TableFile};
+use crate::storage::db::{Compactions, Db, Durability, FileError, FileReader};
 use crate::storage::scrub::LAST_KEY;
-use crate::storage::space::DiskSpace;
 
 const NEW_EXTENSION: &str = "salvaging";
 /// Release 0.5.0 copies into this one, and removes it after a crash.
 const FORMER_NEW_EXTENSION: &str = "salvaged";
-/// The file with the [`Progress`], in the new database. It exists once old files may be gone.
-const PROGRESS_FILE: &str = "PROGRESS";
-
-/// The limits on the bytes of rows between two removals of old files.
-const STEP_BYTES_MIN: u64 = 256 << 10;
-const STEP_BYTES_MAX: u64 = 64 << 20;
-
-/// Old files stay if one part in this many of the disk is still free beside both databases.
-const SPARE_SHARE: u64 = 5;
+/// The file with the [`Position`], in the new database. It exists once old files may be gone.
+const POSITION_FILE: &str = "POSITION";
 
 /// A machine with rows that could not be read.
 #[derive(Clone, PartialEq, Message)]
@@ -53,7 +46,7 @@ pub struct DamagedMachine {
 
 /// The position of a salvage. The new database has all readable rows before it.
 #[derive(Clone, PartialEq, Message)]
-struct Progress {
+struct Position {
     #[prost(uint32, tag = "1")]
     table: u32,
     #[prost(bytes = "vec", tag = "2")]
@@ -78,7 +71,7 @@ pub struct Salvage {
     reader: Result<FileReader, FileError>,
     /// The machines whose key prefix could be read.
     generations: BTreeMap<GroupId, Generation>,
-    progress: Progress,
+    position: Position,
     set_aside: u64,
     /// The bytes between two removals of old files; `None` if the files stay.
     step_bytes: Option<u64>,
@@ -91,15 +84,15 @@ impl Salvage {
         sizes: StateSizes,
         groups: impl Iterator<Item = GroupId>,
     ) -> Result<Salvage, Error> {
-        let interrupted = read_progress(path)?;
+        let interrupted = read_position(path)?;
         let is_resumed = interrupted.is_some();
-        let step_bytes = DiskSpace::of(path).and_then(|space| step_bytes(path, space, is_resumed));
+        let step_bytes = step_bytes(path, is_resumed);
         let mut salvage = Salvage {
             path: path.to_owned(),
-            copy: open_db(&path.with_extension(NEW_EXTENSION), sizes)?,
+            copy: open_db(&path.with_extension(NEW_EXTENSION), sizes.fitted_to(path), Compactions::On)?,
             reader: FileReader::of_closed(path, &FAMILIES),
             generations: BTreeMap::new(),
-            progress: interrupted.unwrap_or_default(),
+            position: interrupted.unwrap_or_default(),
             set_aside: SetAside::of(path).next_number(),
             step_bytes,
         };
@@ -109,7 +102,7 @@ impl Salvage {
                 Ok(generation) => drop(salvage.generations.insert(group, generation)),
                 Err(FileError::Damaged(problem)) if !is_resumed => {
                     let holes = Holes::everything(salvage.set_aside);
-                    salvage.progress.damaged.insert(group.0, DamagedMachine { problem, holes });
+                    salvage.position.damaged.insert(group.0, DamagedMachine { problem, holes });
                     // Any file may have its rows.
                     salvage.step_bytes = None;
                 }
@@ -132,10 +125,10 @@ impl Salvage {
     /// The first problem in the rows of a machine. Changes nothing.
     pub fn problem_of(&self, group: GroupId) -> Result<Option<String>, Fault> {
         let Some(view) = self.view(group) else {
-            return Ok(self.progress.damaged.get(&group.0).map(|machine| machine.problem.clone()));
+            return Ok(self.position.damaged.get(&group.0).map(|machine| machine.problem.clone()));
         };
         // An interrupted salvage may have removed files with its rows.
-        let tables = Table::ALL.into_iter().filter(|_| self.progress.key.is_empty());
+        let tables = Table::ALL.into_iter().filter(|_| self.position.key.is_empty());
         let mut problems = tables.filter_map(|table| {
             let all = Span { start: &[], end: None };
             let scan = || view.scan(table, all, Direction::Forward, &mut go_on);
@@ -160,8 +153,8 @@ impl Salvage {
                 while let Some(range) = rest {
                     let page = self.copy_page(generation, &range)?;
                     rest = range.after(&page.range);
-                    self.progress.table = table as u32;
-                    self.progress.key =
+                    self.position.table = table as u32;
+                    self.position.key =
                         rest.as_ref().map_or(generation.end().into(), |rest| generation.key(&rest.start));
                     unflushed_bytes += page.encoded_len() as u64;
                     if self.step_bytes.is_some_and(|step_bytes| unflushed_bytes >= step_bytes) {
@@ -174,19 +167,19 @@ impl Salvage {
                 }
             }
         }
-        self.progress.table = Table::ALL.len() as u32;
+        self.position.table = Table::ALL.len() as u32;
         Ok(())
     }
 
     /// The keys of a machine's table from the present position on.
     fn uncopied(&self, table: Table, generation: &Generation) -> Option<KeyRange> {
-        let position = (self.progress.table, &self.progress.key[..]);
-        if position >= (table as u32, &generation.end()) {
+        let reached = (self.position.table, &self.position.key[..]);
+        if reached >= (table as u32, &generation.end()) {
             return None;
         }
         let mut range = KeyRange::whole(table);
-        if position > (table as u32, generation.start()) {
-            range.start = self.progress.key[generation.start().len()..].to_vec();
+        if reached > (table as u32, generation.start()) {
+            range.start = self.position.key[generation.start().len()..].to_vec();
         }
         Some(range)
     }
@@ -204,19 +197,20 @@ impl Salvage {
         }
         if let Some(problem) = &page.problem {
             let first = || DamagedMachine { problem: problem.clone(), holes: Holes::default() };
-            let machine = self.progress.damaged.entry(generation.group().0).or_insert_with(first);
+            let machine = self.position.damaged.entry(generation.group().0).or_insert_with(first);
             machine.holes.add(page.range.clone(), self.set_aside);
         }
         Ok(page)
     }
 
-    /// Makes the progress durable, and then removes the old files that nothing needs any more.
+    /// Makes the copied rows and the position durable, and then removes the old files that nothing needs any
+    /// more.
     fn remove_copied_files(&self) -> Result<(), Fault> {
         let Ok(reader) = &self.reader else { return Ok(()) };
         self.copy.flush(&FAMILIES)?;
-        let path = self.copy.path().join(PROGRESS_FILE);
-        let written = NewFile::create(self.copy.path(), "progress").and_then(|mut file| {
-            file.write_all(&self.progress.encode_to_vec())?;
+        let path = self.copy.path().join(POSITION_FILE);
+        let written = NewFile::create(self.copy.path(), "position").and_then(|mut file| {
+            file.write_all(&self.position.encode_to_vec())?;
             file.persist(&path)
         });
         written.map_err(|e| io_fault("writing", &path, &e))?;
@@ -224,7 +218,7 @@ impl Salvage {
         let files = reader.table_files().map_err(|error| Fault::new(error.text()))?;
         // The applied states stay: they tell at which index the rows of a hole are.
         for table in [Table::Store, Table::Events, Table::Leases] {
-            let files = Vec::from_iter(files.iter().filter(|file| file.family == family(table).0));
+            let files = Vec::from_iter(files.iter().filter(|file| file.family == family(table).0).cloned());
             for file in unneeded(&files, &self.needed_keys(table)) {
                 let path = self.path.join(&file.name);
                 remove_if_there(&path).map_err(|e| io_fault("removing", &path, &e))?;
@@ -236,11 +230,11 @@ impl Salvage {
     /// The ranges of a table's family that are holes, or are not copied yet.
     fn needed_keys(&self, table: Table) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut needed = Vec::new();
-        if table as u32 >= self.progress.table {
-            let start = if table as u32 == self.progress.table { &self.progress.key[..] } else { &[] };
+        if table as u32 >= self.position.table {
+            let start = if table as u32 == self.position.table { &self.position.key[..] } else { &[] };
             needed.push((start.to_vec(), LAST_KEY.to_vec()));
         }
-        for (group, machine) in &self.progress.damaged {
+        for (group, machine) in &self.position.damaged {
             let Some(view) = self.view(GroupId(*group)) else { return vec![(Vec::new(), LAST_KEY.to_vec())] };
             let holes = machine.holes.list.iter().filter(|hole| hole.range.table() == table);
             needed.extend(holes.map(|hole| view.keys(hole.range.span())));
@@ -260,7 +254,7 @@ impl Salvage {
         if self.step_bytes.is_some() {
             self.remove_copied_files()?;
         }
-        for (group, machine) in &self.progress.damaged {
+        for (group, machine) in &self.position.damaged {
             self.note_holes(GroupId(*group), &machine.holes, remedy(GroupId(*group), &machine.problem))?;
         }
         let Salvage { path, copy, reader, set_aside, .. } = self;
@@ -310,39 +304,11 @@ fn go_on(_key: &[u8], _value: &[u8]) -> ControlFlow<()> {
     ControlFlow::Continue(())
 }
 
-/// The files of one family that no scan of the `needed` ranges opens. A scan opens all files of the first
-/// level, and in the others also the neighbours of its range.
-fn unneeded<'a>(files: &[&'a TableFile], needed: &[(Vec<u8>, Vec<u8>)]) -> Vec<&'a TableFile> {
-    let mut unneeded = Vec::new();
-    for level in files.chunk_by(|one, other| one.level == other.level) {
-        let opened = Vec::from_iter(needed.iter().map(|(start, end)| match level[0].level {
-            0 => 0..level.len(),
-            _ => {
-                let first = level.partition_point(|file| file.last_key < *start);
-                first.saturating_sub(1)..level.partition_point(|file| file.first_key < *end) + 1
-            }
-        }));
-        let is_opened = |at: &usize| opened.iter().any(|files| files.contains(at));
-        unneeded.extend((0..level.len()).filter(|at| !is_opened(at)).map(|at| level[at]));
-    }
-    unneeded
-}
-
-fn step_bytes(path: &Path, space: DiskSpace, is_resumed: bool) -> Option<u64> {
-    let has_room = space.free_bytes >= directory_bytes(path) + space.total_bytes / SPARE_SHARE;
-    (is_resumed || !has_room).then(|| (space.free_bytes / 16).clamp(STEP_BYTES_MIN, STEP_BYTES_MAX))
-}
-
-fn directory_bytes(path: &Path) -> u64 {
-    let files = std::fs::read_dir(path).into_iter().flatten().flatten();
-    files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
-}
-
-fn read_progress(path: &Path) -> Result<Option<Progress>, Fault> {
-    let path = path.with_extension(NEW_EXTENSION).join(PROGRESS_FILE);
+fn read_position(path: &Path) -> Result<Option<Position>, Fault> {
+    let path = path.with_extension(NEW_EXTENSION).join(POSITION_FILE);
     match std::fs::read(&path) {
         Ok(bytes) => {
-            Progress::decode(&bytes[..]).map(Some).map_err(|e| io_fault("reading", &path, &e.into()))
+            Position::decode(&bytes[..]).map(Some).map_err(|e| io_fault("reading", &path, &e.into()))
         }
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(e) => Err(io_fault("reading", &path, &e)),
@@ -351,7 +317,7 @@ fn read_progress(path: &Path) -> Result<Option<Progress>, Fault> {
 
 /// Whether a salvage has begun to remove files. Only another salvage can open the database then.
 pub fn is_interrupted(path: &Path) -> Result<bool, Fault> {
-    Ok(read_progress(path)?.is_some())
+    Ok(read_position(path)?.is_some())
 }
 
 /// Completes a salvage that has moved the damaged database away, and undoes one that has removed no file.
@@ -363,31 +329,9 @@ pub fn settle(path: &Path) -> Result<(), Fault> {
         }
         if !exists(path)? {
             rename(&new, path)?;
-        } else if !exists(&new.join(PROGRESS_FILE))? {
+        } else if !exists(&new.join(POSITION_FILE))? {
             std::fs::remove_dir_all(&new).map_err(|e| io_fault("removing", &new, &e))?;
         }
     }
-    remove_if_there(&path.join(PROGRESS_FILE)).map_err(|e| io_fault("tidying", path, &e))
-}
-
-/// The bytes that the disk lacks for a salvage of a database with these files.
-pub(super) fn missing_bytes_for(path: &Path, files: &[TableFile]) -> u64 {
-    // The rows of these files exist twice at some moment: the first level, and three files of each other.
-    let doubled_in_level = |level: &[TableFile]| {
-        let bytes = level.iter().map(|file| file.bytes);
-        let all: u64 = bytes.clone().sum();
-        if level[0].level == 0 { all } else { all.min(3 * bytes.max().unwrap_or(0)) }
-    };
-    let doubled_in_family = |family: &[TableFile]| {
-        family.chunk_by(|one, other| one.level == other.level).map(doubled_in_level).sum::<u64>()
-    };
-    let bytes = files.chunk_by(|one, other| one.family == other.family).map(doubled_in_family).max();
-    let needed_bytes = bytes.unwrap_or(0) / 8 * 9 + 4 * STEP_BYTES_MIN;
-    DiskSpace::of(path).map_or(0, |space| needed_bytes.saturating_sub(space.free_bytes))
-}
-
-/// The bytes that the disk lacks for a salvage of a database that is not running.
-pub fn missing_bytes(path: &Path) -> u64 {
-    let files = FileReader::of_closed(path, &FAMILIES).and_then(|reader| reader.table_files());
-    missing_bytes_for(path, &files.unwrap_or_default())
+    remove_if_there(&path.join(POSITION_FILE)).map_err(|e| io_fault("tidying", path, &e))
 }

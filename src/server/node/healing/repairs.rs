@@ -33,7 +33,7 @@ const DIFFERENCE_BYTES_MAX: usize = 64 << 20;
 
 /// An index that a replica has left behind is of no use to the others. So for this many attempts, the replica
 /// waits for those that are away, or may yet reach its index.
-const PATIENT_ATTEMPTS: u32 = 5;
+const WAITING_ATTEMPTS: u32 = 5;
 
 /// The wait for entries that another replica has applied already.
 const LOG_WAITS: u32 = 50;
@@ -166,7 +166,7 @@ impl Healer {
         let is_stored = self.registry.resident().iter().all(|machine| machine.record.group() != group);
         if is_stored && !own.holes.list.is_empty() && own.holes.of_head().is_none() {
             let may_follow = |donor: &Donor| !donor.is_serving && donor.state.index < own.state.index;
-            let may_advance = attempts >= PATIENT_ATTEMPTS
+            let may_advance = attempts >= WAITING_ATTEMPTS
                 || donors.silent.is_empty() && !donors.pinned.iter().any(may_follow);
             for donor in &donors.pinned {
                 if let Err(why) = self.fill_from(donor, replica, may_advance).await {

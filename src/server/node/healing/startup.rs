@@ -13,6 +13,7 @@ use crate::node::replica::halt_record::HaltRecord;
 use crate::node::replica::open::StartupState;
 use crate::storage::damage::{DamageRecord, is_read_error, reads_nothing};
 use crate::storage::state::salvage::{self, Remedy, Salvage};
+use crate::storage::state::salvage_space;
 use crate::storage::state::{Opened, StateDb, StateSizes};
 
 /// Read errors count as damage at this start in a row. `serve` pauses between its starts.
@@ -44,7 +45,7 @@ pub fn open_state(
                 return StateDb::open(path, sizes);
             }
         }
-        if let missing_bytes @ 1.. = salvage::missing_bytes(path) {
+        if let missing_bytes @ 1.. = salvage_space::missing_bytes(path) {
             return open_damaged(path, sizes, missing_bytes);
         }
         tracing::warn!(problem, "the state database is damaged: copying the readable rows");
@@ -57,14 +58,13 @@ pub fn open_state(
 /// Opens a database that cannot be salvaged yet. Only the replicas that read a bad block halt.
 fn open_damaged(path: &Path, sizes: StateSizes, missing_bytes: u64) -> Result<(StateDb, Opened), Error> {
     let missing = HumanBytes(missing_bytes);
-    let (state, opened) = StateDb::open(path, sizes).map_err(|why| {
+    let opened = StateDb::open_damaged(path, sizes).map_err(|why| {
         let why = why.to_string();
         let why = why.trim_end_matches(REPAIR).trim_end_matches(['.', ' ']);
         Error::Damaged(format!("{why}. Free {missing} on its disk, so that the node can salvage it"))
     })?;
     tracing::warn!(%missing, "the state database is damaged, and the disk has too little room to salvage it");
-    state.outlast_bad_reads();
-    Ok((state, opened))
+    Ok(opened)
 }
 
 fn replace(path: &Path, sizes: StateSizes, logs: &BTreeMap<GroupId, GroupLog>) -> Result<(), Error> {

@@ -90,7 +90,7 @@ impl Healer {
         let mut has_asked = false;
         while self.now_ms() < next_look_ms {
             if !has_asked {
-                let mut obstacle = self.obstacle_here(&problem, begun_ms - found_ms)?;
+                let mut obstacle = self.obstacle_here(&problem, &skipped, begun_ms - found_ms)?;
                 if obstacle.is_none() {
                     has_asked = true;
                     obstacle = self.missing_source(&skipped).await;
@@ -133,7 +133,12 @@ impl Healer {
     }
 
     /// The reason against a restart that this node knows without asking others.
-    fn obstacle_here(&self, problem: &str, lasted_ms: u64) -> Result<Option<String>, Error> {
+    fn obstacle_here(
+        &self,
+        problem: &str,
+        skipped: &[Skipped],
+        lasted_ms: u64,
+    ) -> Result<Option<String>, Error> {
         if is_read_error(problem) && (lasted_ms < READ_ERRORS_MS || reads_nothing(&self.directory.state())) {
             return Ok(Some("the error may pass, so the node reads its files again. See to the disk".into()));
         }
@@ -143,7 +148,7 @@ impl Healer {
                  machines. For each machine that fails its verification, {RESTORE}"
             )));
         }
-        if let bytes @ 1.. = self.context.state.bytes_missing_for_salvage()? {
+        if let bytes @ 1.. = self.context.state.bytes_missing_for_salvage(skipped)? {
             return Ok(Some(format!("the node heals once {} more are free on its disk", HumanBytes(bytes))));
         }
         let wait = "the node restarts and heals once the other nodes can do without it";

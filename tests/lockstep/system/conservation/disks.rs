@@ -10,7 +10,7 @@ use super::vault::{COLD, random_bytes};
 use crate::cluster::WAIT_TIMEOUT;
 use crate::hardware::Unreadable;
 use crate::harness::damage::{FlippedBit, bytes_of_files};
-use crate::harness::small_disk::{SmallDisk, occupy};
+use crate::harness::small_disk::SmallDisk;
 use crate::system::trial::{create, finish};
 use crate::system::{System, WAIT};
 
@@ -30,16 +30,18 @@ const STARTS_MAX: i64 = 3;
 const BALLAST: &str = "ballast";
 const BALLAST_MIB: usize = 24;
 
-/// The limits on free space, which are made for large disks, at the scale of the small one.
-const SMALL_DISK_SETTINGS: &str = "[storage]\ndisk_free_bytes_min = 2097152\ndisk_reserve_bytes = 0";
+/// The limits on free space, which are made for large disks, and on the log, at the scale of the small one.
+const SMALL_DISK_SETTINGS: &str =
+    "[storage]\ndisk_free_bytes_min = 2097152\ndisk_reserve_bytes = 0\nlog_keep_bytes = 1048576";
 
-/// The files that fill a small disk.
-#[derive(Clone, Copy)]
+/// The files that fill four fifths of a small disk.
+#[derive(Clone, Copy, PartialEq)]
 pub enum Content {
-    /// The free space is about a third of the state's size.
-    OnlyNode,
-    /// Another program has files too. The free space is two thirds of the state's size.
-    AlsoOthers,
+    /// The node has written them there.
+    OwnFiles,
+    /// They come from a large disk. One is larger than the free space, so the node waits until the disk
+    /// grows.
+    LargeFiles,
 }
 
 /// The rows that are damaged on the nodes.
@@ -164,24 +166,36 @@ pub fn flip_briefly(system: &mut System) {
 pub fn flip_on_small_disks(system: &mut System, nodes: Nodes, content: Content) {
     let mut drill = Drill::begin(system, NODES);
     create(drill.system, BALLAST, "builtin:kv");
-    (0..BALLAST_MIB).for_each(|row| add_ballast(&mut drill, row));
+    if content == Content::LargeFiles {
+        (0..BALLAST_MIB).for_each(|row| add_ballast(&mut drill, row));
+    }
     drill.shorten_logs(LOG_BYTES);
     let struck = drill.struck(nodes);
     let disks = drill.restart(SMALL_DISK_SETTINGS, |drill| {
         let mount = |&node: &usize| {
             let data = drill.system.cluster.data(node);
             std::fs::remove_file(data.join("reserve")).expect("the node has a reserve");
-            SmallDisk::mount_over(data, "256m")
+            SmallDisk::mount_over(data, "160m")
         };
         Vec::from_iter(struck.iter().map(mount))
     });
+    if content == Content::OwnFiles {
+        (0..BALLAST_MIB).for_each(|row| add_ballast(&mut drill, row));
+    }
     // After this write, the log preallocates its files.
     add_ballast(&mut drill, BALLAST_MIB);
-    struck.iter().zip(&disks).for_each(|(&node, disk)| fill(&drill, node, disk, content));
+    struck.iter().zip(&disks).for_each(|(&node, disk)| fill(&drill, node, disk));
     let starts = |drill: &Drill, node| drill.system.cluster.hardware().starts(node);
     let before = Vec::from_iter(struck.iter().map(|&node| starts(&drill, node)));
     drill.start_teller();
     damage_and_read(&mut drill, nodes, Rows::Different);
+    if content == Content::LargeFiles {
+        WAIT.until("`doctor` names the missing space", || {
+            drill.system.operator.attempt("doctor").text().contains("more are free on its disk")
+        });
+        std::thread::sleep(ABSENCE);
+        disks.iter().for_each(|disk| disk.resize("160m"));
+    }
     drill.recover(recovery_of(nodes));
     for (&node, before) in struck.iter().zip(before) {
         let (name, starts) = (drill.system.cluster.name(node), starts(&drill, node) - before);
@@ -204,19 +218,15 @@ fn add_ballast(drill: &mut Drill, row: usize) {
 }
 
 /// Waits until a disk's files have stopped growing, and then leaves a fifth of it free.
-fn fill(drill: &Drill, node: usize, disk: &SmallDisk, content: Content) {
+fn fill(drill: &Drill, node: usize, disk: &SmallDisk) {
     let mut used_bytes = 0;
     WAIT.every_ms(1_500).until("the disk is at rest", || {
         std::mem::replace(&mut used_bytes, disk.used_bytes()).abs_diff(used_bytes) < 1 << 20
     });
     let data = drill.system.cluster.data(node);
     let state_bytes = bytes_of_files(&data.join("state"), "sst");
-    let free_bytes = match content {
-        Content::OnlyNode => used_bytes / 4,
-        Content::AlsoOthers => (used_bytes / 4).max(state_bytes / 3 * 2),
-    };
+    let free_bytes = used_bytes / 4;
     disk.resize(&(5 * free_bytes).to_string());
-    occupy(&data.join("other"), free_bytes);
     drill.system.operator.note(&format!("{free_bytes} bytes are free, and the state has {state_bytes}"));
     assert!(state_bytes > free_bytes, "a copy of {state_bytes} bytes fits into {free_bytes}");
 }

@@ -36,7 +36,7 @@ pub const STEPS: &[Step] = &[
     }),
     ("conservation: bad blocks on all nodes", disks::flip_unread_rows),
     ("conservation: small disk on one node", |system| {
-        disks::flip_on_small_disks(system, Nodes::One, Content::AlsoOthers)
+        disks::flip_on_small_disks(system, Nodes::One, Content::OwnFiles)
     }),
     ("conservation: most clocks briefly wrong", |system| clocks::jump_briefly(system, Nodes::Most)),
 ];
@@ -61,13 +61,13 @@ pub const FURTHER_STEPS: &[Step] = &[
         disks::flip_read_rows(system, Nodes::BesideStopped, Rows::Same)
     }),
     ("conservation: small disk on all nodes", |system| {
-        disks::flip_on_small_disks(system, Nodes::All, Content::AlsoOthers)
+        disks::flip_on_small_disks(system, Nodes::All, Content::OwnFiles)
     }),
     ("conservation: small disk beside a stopped node", |system| {
-        disks::flip_on_small_disks(system, Nodes::BesideStopped, Content::AlsoOthers)
+        disks::flip_on_small_disks(system, Nodes::BesideStopped, Content::OwnFiles)
     }),
-    ("conservation: small disk with only the node's files", |system| {
-        disks::flip_on_small_disks(system, Nodes::One, Content::OnlyNode)
+    ("conservation: small disk with large files", |system| {
+        disks::flip_on_small_disks(system, Nodes::One, Content::LargeFiles)
     }),
     ("conservation: wrong leader of a quiet machine", |system| {
         states::mislead(system, Nodes::One, Comparison::ByTime)
