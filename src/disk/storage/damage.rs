@@ -15,6 +15,17 @@ const ATTEMPTS_FILE: &str = "ATTEMPTS";
 /// Ends the fault of a node that has stopped with a [`DamageRecord`].
 pub const NEXT_START: &str = "the next start reads the files again, and salvages them if they are damaged";
 
+/// Ends the fault of a read that has met a bad block without stopping the database.
+pub(super) const READ_ALONE: &str = "The node checks its files, and other nodes may have these rows";
+
+/// Turns such a fault into `None`, for upkeep that can wait until the rows are repaired.
+pub fn unless_bad_read<T>(read: Result<T, Fault>) -> Result<Option<T>, Fault> {
+    match read {
+        Err(fault) if fault.to_string().ends_with(READ_ALONE) => Ok(None),
+        read => read.map(Some),
+    }
+}
+
 /// Whether an error says that the disk has failed a read. The bytes may be intact. RocksDB reports the
 /// system's error only as text.
 pub fn is_read_error(error: &str) -> bool {

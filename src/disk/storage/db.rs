@@ -27,7 +27,7 @@ use super::space::DiskSpace;
 use crate::error::{Error, Fault, REPAIR};
 use crate::machine::view::{Direction, Visitor};
 use crate::priority::{lengthen_slices_of, threads_give_way};
-use crate::storage::damage::{DamageRecord, NEXT_START, is_damage, is_read_error};
+use crate::storage::damage::{DamageRecord, NEXT_START, READ_ALONE, is_damage, is_read_error};
 pub use crate::storage::db::files::{FileError, FileReader, TableFile};
 pub use crate::storage::db::sst::{IncomingFile, SortedFile};
 
@@ -86,9 +86,6 @@ pub enum Compactions {
 
 /// How far a scan over everything reads ahead in each file. RocksDB's own limit is a quarter of that.
 const READAHEAD_BYTES: usize = 1 << 20;
-
-/// Ends the fault of a read that has failed alone.
-const READ_ALONE: &str = "The node checks its files, and other nodes may have these rows";
 
 /// A RocksDB database that stops at its first failure.
 pub struct Db {

@@ -107,7 +107,7 @@ impl FileReader {
     /// Visits the rows from `start` to `end`, until the visitor breaks.
     pub fn scan(
         &self,
-        family: FamilyName,
+        name: FamilyName,
         (start, end): (&[u8], &[u8]),
         direction: Direction,
         visit: &mut Visitor,
@@ -118,7 +118,7 @@ impl FileReader {
         let mut options = ReadOptions::default();
         options.set_iterate_lower_bound(start);
         options.set_iterate_upper_bound(end);
-        let family = self.0.cf_handle(family.0).expect("the reader was opened with the family");
+        let family = self.0.cf_handle(name.0).expect("the reader was opened with the family");
         let mut rows = self.0.raw_iterator_cf_opt(family, options);
         match direction {
             Direction::Forward => rows.seek_to_first(),
@@ -130,7 +130,12 @@ impl FileReader {
                 Direction::Backward => rows.prev(),
             }
         }
-        Ok(rows.status()?)
+        let Err(error) = rows.status() else { return Ok(()) };
+        // A scan also reads the first block after its range.
+        let is_inside = |file: &TableFile| {
+            file.family == name.0 && file.first_key[..] < *end && file.last_key[..] >= *start
+        };
+        if self.table_files()?.iter().any(is_inside) { Err(error.into()) } else { Ok(()) }
     }
 }
 

@@ -175,12 +175,17 @@ pub fn applied_state(view: &dyn View) -> Result<Option<AppliedState>, Fault> {
 }
 
 /// A machine's rows. A read fails if its result depends on a hole.
-pub struct HoleView {
-    pub rows: Arc<dyn View>,
+pub struct HoleView<'v> {
+    pub rows: Arc<dyn View + 'v>,
     pub holes: Holes,
 }
 
-impl HoleView {
+impl<'v> HoleView<'v> {
+    /// Adds the holes that `rows` list themselves.
+    pub fn of(rows: Arc<dyn View + 'v>) -> Result<HoleView<'v>, Fault> {
+        Ok(HoleView { holes: Holes::read(&*rows)?.unwrap_or_default(), rows })
+    }
+
     fn ranges_in<'a>(&'a self, table: Table, span: Span<'a>) -> impl Iterator<Item = &'a KeyRange> {
         self.holes.list.iter().map(|hole| &hole.range).filter(move |range| range.overlaps(table, span))
     }
@@ -190,7 +195,7 @@ fn in_hole() -> Fault {
     Fault::new("the rows were unreadable on this node, and are not replaced yet")
 }
 
-impl View for HoleView {
+impl View for HoleView<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
         let value = self.rows.get(table, key)?;
         // A row inside a hole was written after the salvage.

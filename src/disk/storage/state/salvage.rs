@@ -205,7 +205,7 @@ impl Salvage {
 
     /// Makes the copied rows and the position durable, and then removes the old files that nothing needs any
     /// more.
-    fn remove_copied_files(&self) -> Result<(), Fault> {
+    fn remove_copied_files(&mut self) -> Result<(), Fault> {
         let Ok(reader) = &self.reader else { return Ok(()) };
         self.copy.flush(&FAMILIES)?;
         let path = self.copy.path().join(POSITION_FILE);
@@ -224,6 +224,9 @@ impl Salvage {
                 remove_if_there(&path).map_err(|e| io_fault("removing", &path, &e))?;
             }
         }
+        // A removed file keeps its space while a reader has it open.
+        let reopened = FileReader::of_closed(&self.path, &FAMILIES);
+        self.reader = Ok(reopened.map_err(|error| Fault::new(error.text()))?);
         Ok(())
     }
 

@@ -4,10 +4,12 @@
 //! it did before the salvage, or fails.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::FAMILIES;
 use super::file_view::FileView;
 use super::generation;
+use super::holes::HoleView;
 use crate::error::{Error, Fault};
 use crate::id::GroupId;
 use crate::machine::view::View;
@@ -70,7 +72,9 @@ impl SetAside<'_> {
     ) -> Result<T, Error> {
         let failed = |error: FileError| Fault::new(error.text());
         let reader = FileReader::of_closed(&self.directory(number), &FAMILIES).map_err(failed)?;
-        read(&FileView::new(&reader, generation::read_present(&reader, group).map_err(failed)?))
+        let generation = generation::read_present(&reader, group).map_err(failed)?;
+        // The database may have had holes from an earlier salvage.
+        read(&HoleView::of(Arc::new(FileView::new(&reader, generation)))?)
     }
 
     /// Removes them, but keeps those that are marked. No other may have the last rows of a machine.

@@ -147,12 +147,25 @@ impl ConsistencyChecker {
         }
     }
 
-    /// Fails unless the replica on a node serves, and its hash wins the vote or has no opponent.
-    pub async fn check_source(&self, source: NodeId, group: GroupId) -> Result<(), Error> {
-        match self.vote_on_leader(group, Some(source)).await? {
-            Some((_, _, HashTally::Confirmed(_) | HashTally::Unopposed)) => Ok(()),
-            _ => Err(Error::Unavailable("its hash has not won the vote".into())),
+    /// Fails unless the state on a node may replace that of a damaged replica. Its hash must win the vote, or
+    /// have no opponent. The damaged replica is one if it still knows another hash.
+    pub async fn check_source(&self, source: NodeId, damaged: &Replica) -> Result<(), Error> {
+        let own = damaged.read_state().applied;
+        let is_accepted = match self.vote_on_leader(damaged.group, Some(source)).await? {
+            Some((_, _, HashTally::Confirmed(_))) => true,
+            Some((subject, _, HashTally::Unopposed)) => {
+                let theirs = self.hash_of_subject(subject, own.index).await;
+                own.module.is_none() || theirs.is_none_or(|theirs| theirs.hash == own.hash)
+            }
+            _ => false,
+        };
+        if is_accepted {
+            return Ok(());
         }
+        Err(Error::Unavailable(format!(
+            "the replica on {} has another hash than this one or a third, and no majority",
+            self.catalog.node_name(source)
+        )))
     }
 
     /// Fails if a node offers a snapshot while the vote on its hash is tied or lost. From the cluster version

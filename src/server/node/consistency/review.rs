@@ -176,12 +176,16 @@ impl ConsistencyChecker {
         Ok((tally, ballots))
     }
 
-    /// Adds the differences of a known tie: a replica does not lose its vote by going away.
+    /// Adds the differences of a known tie: a replica does not lose its vote by going away, or by a bad
+    /// block.
     pub(super) fn recall_dissent(&self, group: GroupId, ballots: &mut Ballots) {
         let known = self.context.disputes.tie(group).map(|tie| tie.dissenters).unwrap_or_default();
         for (node, ballot) in ballots {
             if let Some(index) = known.get(&node.0).map(|index| Index(*index))
-                && matches!(ballot, Ballot::Silent | Ballot::Incomparable | Ballot::Agrees(_))
+                && matches!(
+                    ballot,
+                    Ballot::Silent | Ballot::Damaged | Ballot::Incomparable | Ballot::Agrees(_)
+                )
                 && ballot.support(index).is_none()
             {
                 *ballot = Ballot::Contests(index);

@@ -125,7 +125,7 @@ impl ConsistencyChecker {
         }
     }
 
-    async fn hash_of_subject(&self, subject: VoteSubject, index: Index) -> Option<HashAt> {
+    pub(super) async fn hash_of_subject(&self, subject: VoteSubject, index: Index) -> Option<HashAt> {
         if index == subject.hash.index {
             return Some(subject.hash);
         }

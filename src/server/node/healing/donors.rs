@@ -87,8 +87,7 @@ impl Healer {
         let state = self.context.state.clone();
         let read = move || -> Result<_, Error> {
             let rows = state.snapshot_view(group);
-            let holes = Holes::read(&*rows)?.unwrap_or_default();
-            Ok((holes::applied_state(&*rows)?, HoleView { rows, holes }, state.file_bytes(group)))
+            Ok((holes::applied_state(&*rows)?, HoleView::of(rows)?, state.file_bytes(group)))
         };
         let (applied_state, view, file_bytes) = background::blocking("pinning a state", read).await??;
         if let Some(AppliedState { index, .. }) = applied_state {
@@ -149,6 +148,23 @@ impl Healer {
     ) -> Result<Page, Error> {
         let query = RepairQuery { group: group.0, index: donor.state.index.0, range: Some(range.clone()) };
         self.ask_donor(donor.node, query, PAGE_TIMEOUT).await?.page.ok_or_else(unexpected)
+    }
+
+    /// Whether `donors` together can read all rows of the holes.
+    pub(super) async fn can_fill(&self, donors: &[&Donor], group: GroupId, mut holes: Holes) -> bool {
+        for donor in donors {
+            for hole in holes.list.clone() {
+                let mut rest = Some(hole.range);
+                while let Some(range) = rest {
+                    let Ok(page) = self.page_of(donor, group, &range).await else { break };
+                    if page.problem.is_none() {
+                        holes.remove(&page.range);
+                    }
+                    rest = range.after(&page.range);
+                }
+            }
+        }
+        holes.list.is_empty()
     }
 
     async fn ask_donor(

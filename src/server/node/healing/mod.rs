@@ -38,6 +38,7 @@ use super::router::Router;
 use crate::error::Error;
 use crate::id::GroupId;
 use crate::storage::directory::Directory;
+use crate::storage::state::holes::Holes;
 use crate::storage::state::set_aside::SetAside;
 
 /// The pause between two looks at the known damage.
@@ -141,7 +142,7 @@ impl Healer {
             Some(record) if record.replica_on(self.router.id()).is_some() => {
                 let Some(replica) = self.registry.replica_of(group) else { return };
                 self.repair_if_due(&replica).await;
-                if replica.is_damaged() || replica.ended() {
+                if replica.is_damaged() || replica.ended() || self.has_holes(group).await {
                     return;
                 }
                 tracing::info!(machine = record.name, "a damaged replica is healed");
@@ -188,6 +189,18 @@ impl Healer {
         if let Err(fault) = removed.await.flatten() {
             tracing::warn!(%fault, "cannot remove a damaged database that is no longer needed");
         }
+    }
+
+    /// Whether a group's rows are its whole state.
+    fn is_stored(&self, group: GroupId) -> bool {
+        self.registry.resident().iter().all(|machine| machine.record.group() != group)
+    }
+
+    /// Whether a replica still lacks rows. Another halt may have replaced that of the salvage.
+    async fn has_holes(&self, group: GroupId) -> bool {
+        let rows = self.context.state.snapshot_view(group);
+        let holes = background::blocking("looking for holes", move || Holes::read(&*rows)).await;
+        !matches!(holes.flatten(), Ok(None))
     }
 
     fn now_ms(&self) -> u64 {

@@ -163,11 +163,15 @@ impl Healer {
         if donors.pinned.is_empty() && donors.silent.is_empty() {
             return Err(Error::Unavailable("no other replica has its rows".into()));
         }
-        let is_stored = self.registry.resident().iter().all(|machine| machine.record.group() != group);
+        let is_stored = self.is_stored(group);
         if is_stored && !own.holes.list.is_empty() && own.holes.of_head().is_none() {
             let may_follow = |donor: &Donor| !donor.is_serving && donor.state.index < own.state.index;
-            let may_advance = attempts >= WAITING_ATTEMPTS
+            let has_waited = attempts >= WAITING_ATTEMPTS
                 || donors.silent.is_empty() && !donors.pinned.iter().any(may_follow);
+            // At a later index, the files that were set aside can no longer fill the holes.
+            let ahead =
+                Vec::from_iter(donors.pinned.iter().filter(|donor| donor.state.index >= own.state.index));
+            let may_advance = has_waited && self.can_fill(&ahead, group, own.holes.clone()).await;
             for donor in &donors.pinned {
                 if let Err(why) = self.fill_from(donor, replica, may_advance).await {
                     tracing::debug!(%group, node = %donor.node, %why, "another replica cannot fill the \
@@ -270,7 +274,7 @@ impl Healer {
             }
         }
         self.wait_for_log(replica, donor.state.index).await?;
-        self.consistency.check_source(donor.node, replica.group).await?;
+        self.consistency.check_source(donor.node, replica).await?;
         let repair = Repair { before: own.state, after: donor.state, changes, holes: Holes::default() };
         self.with(replica, move |replica, context| write(replica, repair, context)).await
     }
@@ -278,6 +282,7 @@ impl Healer {
     async fn take_snapshot(&self, donors: &Donors, replica: &Arc<Replica>) -> Result<(), Error> {
         let leader = donors.pinned.iter().find(|donor| donor.is_leader && donor.is_serving);
         if let Some(leader) = leader {
+            self.consistency.check_source(leader.node, replica).await?;
             // The snapshot's file, and its rows.
             self.make_room(2 * leader.file_bytes).await?;
             return self.consistency.reseed_from(leader.node, replica).await.map(drop);

@@ -173,23 +173,14 @@ impl Healer {
         None
     }
 
-    async fn has_source(&self, group: GroupId, mut holes: Holes) -> bool {
-        let is_resident = self.registry.resident().iter().any(|machine| machine.record.group() == group);
-        if !is_resident && holes.of_head().is_none() {
+    async fn has_source(&self, group: GroupId, holes: Holes) -> bool {
+        if self.is_stored(group) && holes.of_head().is_none() {
             let donors = self.find_donors(group, Index(0)).await;
-            for donor in donors.pinned.iter().filter(|donor| donor.is_serving) {
-                for hole in holes.list.clone() {
-                    let mut rest = Some(hole.range);
-                    while let Some(range) = rest {
-                        let Ok(page) = self.page_of(donor, group, &range).await else { break };
-                        if page.problem.is_none() {
-                            holes.remove(&page.range);
-                        }
-                        rest = range.after(&page.range);
-                    }
-                }
+            let serving = Vec::from_iter(donors.pinned.iter().filter(|donor| donor.is_serving));
+            if self.can_fill(&serving, group, holes).await {
+                return true;
             }
         }
-        holes.list.is_empty() || self.is_whole_elsewhere(group).await
+        self.is_whole_elsewhere(group).await
     }
 }

@@ -47,7 +47,7 @@ pub fn replay(
     view: &dyn View,
     entries: &[Entry],
 ) -> Result<(AppliedState, Arc<MemoryView>), Fault> {
-    let (mut applied_state, mut rows) = (*applied_state, Arc::new(copy(view)?));
+    let (mut applied_state, mut rows) = (*applied_state, Arc::new(copy(view, applied_state)?));
     for entry in batches_after(applied_state.index, entries) {
         let batch = Batch::read(entry.data.clone())?;
         let applied = apply::stored(&applied_state, entry.index, &batch, rows.clone(), &mut CatalogGuest)?;
@@ -67,9 +67,12 @@ fn batches_after(index: Index, entries: &[Entry]) -> impl Iterator<Item = &Entry
 }
 
 /// Copies all rows of a catalog.
-fn copy(view: &dyn View) -> Result<MemoryView, Fault> {
+fn copy(view: &dyn View, applied_state: &AppliedState) -> Result<MemoryView, Fault> {
     let mut rows = MemoryView::default();
-    for table in Table::ALL {
+    // The scan of an empty table reads a block of the next machine, which may be damaged.
+    for table in
+        Table::ALL.into_iter().filter(|table| *table != Table::Events || applied_state.event_bytes > 0)
+    {
         let all = Span { start: &[], end: None };
         view.scan(table, all, Direction::Forward, &mut |key, value| {
             rows.put(table, key.to_vec(), Some(value.to_vec().into()));

@@ -21,6 +21,7 @@ use crate::node::replica::background_tasks::BackgroundTask;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::raft_loop::RaftRequest;
 use crate::node::replica::sweep::Visit;
+use crate::storage::damage::unless_bad_read;
 
 /// An idle machine with data that expires gets a batch after this time, or after the node's uptime if that is
 /// longer. So a restart loses at most half of the uptime, and a node that keeps running writes ever less.
@@ -97,7 +98,8 @@ fn for_each_due(
         let now_ms = || replica.time_ms(&read_state, &context.clock);
         let (index, due_ms) = known.entry(replica.group).or_default();
         if *index != read_state.applied.index {
-            *due_ms = read_deadline_ms(&read_state, now_ms())?;
+            let Some(read_ms) = unless_bad_read(read_deadline_ms(&read_state, now_ms()))? else { continue };
+            *due_ms = read_ms;
             *index = read_state.applied.index;
         }
         if due_ms.is_some_and(|due_ms| due_ms <= now_ms()) {

@@ -15,6 +15,7 @@ use crate::node::replica::context::NodeContext;
 use crate::node::replica::machine::Machine;
 use crate::node::replica::raft_loop::RaftRequest;
 use crate::node::replica::sweep::Visit;
+use crate::storage::damage::unless_bad_read;
 
 /// Remembers the last check of each machine, to skip those that need none.
 #[derive(Default)]
@@ -35,7 +36,7 @@ impl Retention {
     /// Checks all machines that have changed, or whose oldest events have expired.
     pub fn round(&mut self, visit: &Visit, context: &NodeContext) -> Result<(), Fault> {
         visit.forget_closed(&mut self.looked);
-        visit.machines.iter().try_for_each(|machine| self.look(machine, context))
+        visit.machines.iter().try_for_each(|machine| unless_bad_read(self.look(machine, context)).map(drop))
     }
 
     fn look(&mut self, machine: &Machine, context: &NodeContext) -> Result<(), Fault> {

@@ -167,6 +167,36 @@ fn a_machine_whose_head_is_unreadable_keeps_its_other_rows_without_an_index() {
     assert_eq!(all_keys(&*view).len(), 2_000);
 }
 
+#[test]
+fn files_that_were_set_aside_with_a_hole_do_not_show_it_as_empty() {
+    let place = tempfile::tempdir().unwrap();
+    let path = place.path().join("state");
+    flip(&filled(&path).1, 50);
+    finish(begin(&path));
+    finish(begin(&path));
+    let hole = holes_of(&open(&path).0, GROUPS[1]).list.remove(0);
+    let read = SetAside::of(&path).read(2, GROUPS[1], |files| Ok(Page::read(files, &hole.range)));
+    assert!(read.unwrap().problem.is_some());
+}
+
+#[test]
+fn a_machine_without_rows_in_a_damaged_file_has_no_hole() {
+    let place = tempfile::tempdir().unwrap();
+    let path = place.path().join("state");
+    flip(&filled(&path).1, 0);
+    let salvage = Salvage::begin(&path, StateSizes::default(), [GroupId::CATALOG].into_iter()).unwrap();
+    assert_eq!(salvage.problem_of(GroupId::CATALOG).unwrap(), None);
+}
+
+/// The files of this process below `path` that are removed, and still take their space.
+fn removed_but_open(path: &Path) -> usize {
+    let targets =
+        fs::read_dir("/proc/self/fd").into_iter().flatten().flatten().flat_map(|fd| fs::read_link(fd.path()));
+    targets
+        .filter(|target| target.starts_with(path) && target.to_string_lossy().ends_with(".sst (deleted)"))
+        .count()
+}
+
 fn bytes_below(path: &Path) -> u64 {
     let size = |entry: fs::DirEntry| match entry.metadata() {
         Ok(found) if found.is_dir() => bytes_below(&entry.path()),
@@ -211,6 +241,7 @@ fn a_salvage_on_a_full_disk_removes_copied_files_and_goes_on_after_each_crash() 
         let mut steps = 0;
         let goes_on = || {
             assert!(bytes_below(place.path()) < before_bytes / 4 * 5);
+            assert_eq!(removed_but_open(&path), 0);
             steps += 1;
             steps < 3
         };

@@ -194,7 +194,10 @@ impl Applier {
                     tracing::error!(%group, %index, %why, "cannot install a snapshot: the machine halts \
                         on this node");
                     let why_halted = format!("the snapshot at index {index} was not installed: {why}");
-                    replica.halt(&why_halted, HaltEnd::Snapshot);
+                    // A damaged replica stays so, and its repair goes on.
+                    if !replica.is_damaged() {
+                        replica.halt(&why_halted, HaltEnd::Snapshot);
+                    }
                     self.report_halted(true, context);
                     if let Error::Fault(fault) = why {
                         context.fail(fault);
