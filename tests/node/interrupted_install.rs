@@ -75,7 +75,7 @@ async fn a_machine_cut_short_without_its_snapshot_is_not_served_and_can_be_delet
         let error = put(&node, "k", "v").await.unwrap_err();
         assert!(matches!(error, Error::Damaged(_)), "{error:?}");
         let text = error.to_string();
-        assert!(text.contains("\"kv\"") && text.contains("77") && text.contains("delete"), "{text}");
+        assert!(text.contains("\"kv\"") && text.contains("77") && text.contains("--as NEW_NAME"), "{text}");
         assert!(node.query("kv", Bytes::new(), Default::default()).await.is_err());
         let halted = replica(&node, "kv").halted.expect("the replica is halted");
         assert!(halted.contains("77"), "{halted}");

@@ -220,6 +220,10 @@ impl Db {
         self.hold.get_or_init(|| hold);
     }
 
+    pub fn compactions(&self) -> Compactions {
+        self.compactions
+    }
+
     /// Its directory.
     pub fn path(&self) -> &Path {
         &self.path

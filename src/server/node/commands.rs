@@ -78,7 +78,8 @@ impl Commands {
         self.context.metrics.commands.inc();
         if let Err(why) = found.serving()
             && (self.context.net.is_none()
-                || found.record.replicas.len() == 1 && found.replica().is_some_and(|own| own.is_damaged()))
+                || found.record.replicas.len() == 1
+                    && found.replica().is_some_and(|own| own.is_stopped_by_damage(&self.context)))
         {
             return Err(why);
         }

@@ -192,7 +192,7 @@ impl Health {
         let names = listed(self.machines_where(|machine| match &machine.open {
             // The tie has its own advice.
             Ok(open) if self.context.disputes.tie(open.replica.group).is_some() => false,
-            Ok(open) => open.replica.halted().is_some() && !open.replica.is_damaged(),
+            Ok(open) => open.replica.halted().is_some() && !open.replica.is_stopped_by_damage(&self.context),
             Err(why) => {
                 matches!(why, NotOpen::Broken(_))
                     && !self.module_cache.damaged().contains_key(&machine.module)

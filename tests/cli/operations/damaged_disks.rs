@@ -9,6 +9,9 @@ use crate::harness::cluster::{self, ThreeNodes, lead, ports};
 use crate::harness::damage::{files_with, flip_bit};
 use crate::harness::process::{assert_has, write_file};
 
+/// The record with which a node restarts in order to salvage its state.
+const EXAMINED: &str = "a flipped bit (read several times)";
+
 /// Three nodes whose logs are too short to rebuild a state.
 fn with_short_logs() -> ThreeNodes {
     let ports = [ports(), ports(), ports()];
@@ -147,20 +150,46 @@ fn a_single_node_finds_damage_by_itself_keeps_the_last_copy_and_names_the_way_ba
     assert_eq!(node.run(["kv", "get", "meanwhile"]).ok(), "1");
     // A command cannot be skipped.
     node.run(["kv", "del", "--timeout", "1s", &unreadable[0]]);
-    wait_for_doctor(&node, &[advice[0], advice[1], "attempts have failed"]);
-    node.run(["kv", "get", "k0"]).failed(1, &advice[..1]);
+    WAIT.until("the machine halts", || node.run(["kv", "get", "meanwhile"]).stderr.contains("is halted"));
+    wait_for_doctor(&node, &advice);
     node.run(["kv", "put", "k0", "v"]).failed(1, &advice[..1]);
     assert_eq!(node.run(["backup", &location]).code, 1);
     assert_eq!(node.run(["kv", "--machine", "other", "get", "later"]).ok(), "1");
-    assert!(data.join("state.damaged-1").join(file.file_name().unwrap()).exists());
+    assert!(file.exists());
     node.run(["restore", &location, "--machine", "kv", "--as", "beside"]).ok();
 
     node.run(["machine", "delete", "kv"]).ok();
+    wait_healed(&node, "beside", &data);
     node.run(["restore", &location, "--machine", "kv"]).ok();
     assert_whole(&node);
+}
+
+#[test]
+fn a_single_node_that_a_compaction_has_stopped_goes_on_serving_its_readable_rows() {
+    let (root, client) = (directory(), ports().client.to_string());
+    let data = root.path().join("a");
+    let start = || start(root.path(), "a", &["--bootstrap", "--client", &client]);
+    let node = start();
+    fill(&node);
+    node.stop();
+    let file = files_with(&data.join("state"), "sst").remove(0);
+    flip_bit(&file, 50);
+    // Each stop flushes a file that overlaps the damaged one, and the fourth starts a compaction.
+    for round in 0..6 {
+        let node = start();
+        for key in ["a", "z"] {
+            WAIT.until("the node serves", || node.run(["kv", "put", key, &round.to_string()]).code == 0);
+        }
+        node.signal(Signal::TERM);
+        node.end();
+    }
+    let node = start();
+    assert!(data.join("state/DAMAGED").exists() && file.exists());
+    assert_eq!(node.run(["kv", "get", "z"]).ok(), "5");
+    flip_bit(&file, 50);
+    WAIT.until("the node compacts again", || !data.join("state/DAMAGED").exists());
     wait_healed(&node, "kv", &data);
-    assert!(data.join("state.damaged-1.kept").join(file.file_name().unwrap()).exists());
-    assert_has(node.run(["doctor"]).ok(), &["state.damaged-1.kept"]);
+    assert_whole(&node);
 }
 
 #[test]
@@ -172,7 +201,7 @@ fn a_single_node_serves_again_once_the_files_that_it_has_set_aside_can_be_read()
     node.stop();
     let tables = files_with(&data.join("state"), "sst");
     flip_bit(&tables[0], 50);
-    write_file(&data, "state/DAMAGED", "a flipped bit");
+    write_file(&data, "state/DAMAGED", EXAMINED);
     let node = start(root.path(), "a", &[]);
     node.run(["kv", "get", "k0"]).failed(1, &["is damaged"]);
     flip_bit(&data.join("state.damaged-1").join(tables[0].file_name().unwrap()), 50);
@@ -327,7 +356,7 @@ fn calls_name_the_damage_of_all_replicas_and_its_remedy_works() {
 /// Damages the rows of `kv` on a stopped node, whose next start then salvages the other machines.
 fn damage_and_record(data: &Path) {
     flip_bit(&files_with(&data.join("state"), "sst")[0], 50);
-    write_file(data, "state/DAMAGED", "a flipped bit");
+    write_file(data, "state/DAMAGED", EXAMINED);
 }
 
 #[test]
@@ -351,6 +380,8 @@ fn the_last_commands_of_a_damaged_only_replica_are_archived_and_restored() {
     node.run(["restore", &location, "--machine", "kv"]).ok();
     assert_whole(&node);
     assert_eq!(node.run(["kv", "get", "last"]).ok(), "1");
+    WAIT.until("the node keeps the files", || node.run(["doctor"]).text().contains("state.damaged-1.kept"));
+    assert!(!files_with(&root.path().join("a/state.damaged-1.kept"), "sst").is_empty());
 }
 
 #[test]

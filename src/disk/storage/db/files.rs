@@ -55,6 +55,12 @@ pub struct TableFile {
     pub last_key: Vec<u8>,
 }
 
+impl TableFile {
+    fn overlaps(&self, family: FamilyName, start: &[u8], end: &[u8]) -> bool {
+        self.family == family.0 && self.first_key[..] < *end && self.last_key[..] >= *start
+    }
+}
+
 /// Orders the files by family, level and key.
 fn table_files(files: Vec<LiveFile>) -> Vec<TableFile> {
     let mut files = Vec::from_iter(files.into_iter().map(|file| TableFile {
@@ -70,6 +76,11 @@ fn table_files(files: Vec<LiveFile>) -> Vec<TableFile> {
 }
 
 impl Db {
+    /// Whether a file may have keys from `start` to `end`.
+    pub fn has_files_in(&self, family: FamilyName, start: &[u8], end: &[u8]) -> bool {
+        self.table_files().map_or(true, |files| files.iter().any(|file| file.overlaps(family, start, end)))
+    }
+
     pub fn table_files(&self) -> Result<Vec<TableFile>, Fault> {
         self.check()?;
         self.db.live_files().map(table_files).map_err(|e| self.stop("listing the files of", &e))
@@ -132,10 +143,11 @@ impl FileReader {
         }
         let Err(error) = rows.status() else { return Ok(()) };
         // A scan also reads the first block after its range.
-        let is_inside = |file: &TableFile| {
-            file.family == name.0 && file.first_key[..] < *end && file.last_key[..] >= *start
-        };
-        if self.table_files()?.iter().any(is_inside) { Err(error.into()) } else { Ok(()) }
+        if self.table_files()?.iter().any(|file| file.overlaps(name, start, end)) {
+            Err(error.into())
+        } else {
+            Ok(())
+        }
     }
 }
 

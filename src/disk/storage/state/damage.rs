@@ -17,6 +17,12 @@ impl StateDb {
         StateDb::open_with(directory, sizes, Compactions::Off)
     }
 
+    /// Whether it was opened with [`open_damaged`](Self::open_damaged). Only a restart ends that.
+    #[doc(hidden)]
+    pub fn runs_damaged(&self) -> bool {
+        self.db.compactions() == Compactions::Off
+    }
+
     /// Begins a pass over the checksums of one machine, or of all.
     #[doc(hidden)]
     pub fn scrub(&self, group: Option<GroupId>) -> Scrub {
@@ -42,7 +48,10 @@ impl StateDb {
                 let mut range = KeyRange::whole(table);
                 range.start = row(&keys.start).unwrap_or_default();
                 range.end = row(&keys.end);
-                holes.add(range, 0);
+                let start = keys.start.as_slice().max(generation.start());
+                if self.db.has_files_in(keys.family, start, keys.end.as_slice().min(&generation.end())) {
+                    holes.add(range, 0);
+                }
             }
         }
         holes

@@ -23,7 +23,7 @@ use super::{FAMILIES, HALTED_KEY, StateSizes, delete_rows, family, open_db};
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index};
 use crate::machine::batch::AppliedState;
-use crate::machine::view::{Direction, Span, Table, View};
+use crate::machine::view::{Direction, Table};
 use crate::storage::atomic_file::{NewFile, io_fault, remove_if_there};
 use crate::storage::db::{Compactions, Db, Durability, FileError, FileReader};
 use crate::storage::scrub::LAST_KEY;
@@ -120,22 +120,6 @@ impl Salvage {
     #[cfg(test)]
     pub(super) fn in_steps_of(self, bytes: u64) -> Salvage {
         Salvage { step_bytes: Some(bytes), ..self }
-    }
-
-    /// The first problem in the rows of a machine. Changes nothing.
-    pub fn problem_of(&self, group: GroupId) -> Result<Option<String>, Fault> {
-        let Some(view) = self.view(group) else {
-            return Ok(self.position.damaged.get(&group.0).map(|machine| machine.problem.clone()));
-        };
-        // An interrupted salvage may have removed files with its rows.
-        let tables = Table::ALL.into_iter().filter(|_| self.position.key.is_empty());
-        let mut problems = tables.filter_map(|table| {
-            let all = Span { start: &[], end: None };
-            let scan = || view.scan(table, all, Direction::Forward, &mut go_on);
-            scan().or_else(|_| scan()).err()
-        });
-        let problem = problems.next();
-        view.check().map(|()| problem.map(|fault| fault.to_string()))
     }
 
     fn view(&self, group: GroupId) -> Option<FileView<'_>> {
@@ -303,8 +287,33 @@ impl Salvage {
     }
 }
 
-fn go_on(_key: &[u8], _value: &[u8]) -> ControlFlow<()> {
-    ControlFlow::Continue(())
+/// Reads the rows of some machines in a database that is not running. Returns the first problem of each
+/// machine that a salvage would leave with holes.
+pub fn damaged_among(
+    path: &Path,
+    groups: impl Iterator<Item = GroupId>,
+) -> Result<BTreeMap<GroupId, String>, Fault> {
+    let reader = FileReader::of_closed(path, &FAMILIES);
+    let read = |group| {
+        let reader = reader.as_ref().map_err(FileError::clone)?;
+        let generation = generation::read_present(reader, group)?;
+        let keys = (&generation.start()[..], &generation.end()[..]);
+        let scan = |table| {
+            reader.scan(family(table), keys, Direction::Forward, &mut |_, _| ControlFlow::Continue(()))
+        };
+        Table::ALL.into_iter().try_for_each(scan)
+    };
+    let mut damaged = BTreeMap::new();
+    for group in groups {
+        match read(group).or_else(|_| read(group)) {
+            Ok(()) => {}
+            Err(FileError::Damaged(problem)) => drop(damaged.insert(group, problem)),
+            Err(FileError::Other(why)) => {
+                return Err(Fault::new(format!("reading {} failed: {why}", path.display())));
+            }
+        }
+    }
+    Ok(damaged)
 }
 
 fn read_position(path: &Path) -> Result<Option<Position>, Fault> {

@@ -260,7 +260,8 @@ impl Backups {
         let (context, group, after) = (self.context.clone(), GroupId(request.group), Index(request.after));
         // The log of a damaged only replica is intact, and has the last commands for its restore.
         let is_lost = |machine: &Arc<Machine>| {
-            machine.record.replicas.len() == 1 && machine.replica().is_some_and(|own| own.is_damaged())
+            machine.record.replicas.len() == 1
+                && machine.replica().is_some_and(|own| own.is_stopped_by_damage(&self.context))
         };
         if self.registry.by_group(group).as_ref().is_some_and(is_lost) && !request.hold_only {
             return self.read_segment(group, after, self.router.read_point(group, false).await?.index).await;

@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 
 use crate::catalog::{BalanceChange, Catalog, DeletedReplicas, MachineRecord, ReplicaGone, removed};
 use crate::entry::GroupLog;
-use crate::error::{Error, Fault, REPAIR};
+use crate::error::{Error, Fault};
 use crate::id::{Digest, GroupId, Index, NodeId, ReplicaId};
 use crate::limit::{Limit, Rate};
 use crate::machine::batch::AppliedState;
@@ -28,6 +28,7 @@ use crate::node::peers::Peers;
 use crate::node::peers::addresses::{self, LocatedNodes};
 use crate::node::replica::applier::Executor;
 use crate::node::replica::context::NodeContext;
+use crate::node::replica::damage::RESTORE;
 use crate::node::replica::machine::{
     Machine, NotOpen, OpenMachine, QueryExecutor, ResidentQueries, memory_bytes_max,
 };
@@ -304,7 +305,8 @@ impl Reconciler {
     ) -> Result<OpenMachine, Error> {
         if let Some(why) = self.startup_state.lock().broken(record.group()) {
             return Err(Error::Damaged(format!(
-                "the state of the machine {:?} is incomplete on this node: {why}. {REPAIR}",
+                "the state of the machine {:?} is incomplete on this node: {why}. With other replicas, \
+                 replace this node. Otherwise, {RESTORE}",
                 record.name
             )));
         }

@@ -16,12 +16,16 @@ use tokio::sync::oneshot;
 use super::ConsistencyChecker;
 use super::review::tie_of;
 use super::tally::HashTally;
+use super::vote::VoteSubject;
 use crate::catalog::MachineRecord;
 use crate::error::Error;
 use crate::id::{ClusterVersion, GroupId, Index, NodeId, ReplicaId};
+use crate::machine::batch::AppliedState;
 use crate::node::background;
 use crate::node::replica::Replica;
 use crate::node::replica::background_tasks::BackgroundTask;
+use crate::node::replica::consistency_check::HashAt;
+use crate::node::replica::damage::RESTORE;
 use crate::node::replica::halt_record::{HaltRecord, RESEEDING};
 use crate::node::rpc::{RpcMethod, RpcResult, SnapshotRequest};
 use crate::raft::SnapshotWanted;
@@ -44,8 +48,8 @@ impl ConsistencyChecker {
         let (record, target) = self.replica_called(name, node).await?;
         if record.replicas.len() < 2 {
             return Err(Error::FailedPrecondition(format!(
-                "{name:?} has only one replica, so there is no other state to give it. Restore its node from \
-                 a backup, or delete the machine"
+                "{name:?} has only one replica, so there is no other state to give it. If its state is \
+                 wrong, {RESTORE}"
             )));
         }
         // A leader that has diverged halts here, and its successor is the source.
@@ -147,17 +151,23 @@ impl ConsistencyChecker {
         }
     }
 
-    /// Fails unless the state on a node may replace that of a damaged replica. Its hash must win the vote, or
-    /// have no opponent. The damaged replica is one if it still knows another hash.
-    pub async fn check_source(&self, source: NodeId, damaged: &Replica) -> Result<(), Error> {
+    /// Fails unless the `state` on a node may replace that of a damaged replica. Its hash must win the vote,
+    /// or have no opponent. The damaged replica is one if it still knows another hash.
+    pub async fn check_source(
+        &self,
+        source: NodeId,
+        state: &AppliedState,
+        damaged: &Replica,
+    ) -> Result<(), Error> {
         let own = damaged.read_state().applied;
-        let is_accepted = match self.vote_on_leader(damaged.group, Some(source)).await? {
-            Some((_, _, HashTally::Confirmed(_))) => true,
-            Some((subject, _, HashTally::Unopposed)) => {
-                let theirs = self.hash_of_subject(subject, own.index).await;
-                own.module.is_none() || theirs.is_none_or(|theirs| theirs.hash == own.hash)
+        let subject = VoteSubject { group: damaged.group, node: source, hash: HashAt::of(state) };
+        let is_accepted = match HashTally::of(&self.collect_ballots(subject).await?, Index(0)) {
+            HashTally::Confirmed(_) => true,
+            HashTally::Unopposed if own.module.is_none() => true,
+            HashTally::Unopposed => {
+                self.hash_of_subject(subject, own.index).await.is_none_or(|theirs| theirs.hash == own.hash)
             }
-            _ => false,
+            HashTally::Tied | HashTally::Outvoted(_) => false,
         };
         if is_accepted {
             return Ok(());

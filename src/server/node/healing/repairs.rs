@@ -274,7 +274,7 @@ impl Healer {
             }
         }
         self.wait_for_log(replica, donor.state.index).await?;
-        self.consistency.check_source(donor.node, replica).await?;
+        self.consistency.check_source(donor.node, &donor.state, replica).await?;
         let repair = Repair { before: own.state, after: donor.state, changes, holes: Holes::default() };
         self.with(replica, move |replica, context| write(replica, repair, context)).await
     }
@@ -282,7 +282,7 @@ impl Healer {
     async fn take_snapshot(&self, donors: &Donors, replica: &Arc<Replica>) -> Result<(), Error> {
         let leader = donors.pinned.iter().find(|donor| donor.is_leader && donor.is_serving);
         if let Some(leader) = leader {
-            self.consistency.check_source(leader.node, replica).await?;
+            self.consistency.check_source(leader.node, &leader.state, replica).await?;
             // The snapshot's file, and its rows.
             self.make_room(2 * leader.file_bytes).await?;
             return self.consistency.reseed_from(leader.node, replica).await.map(drop);

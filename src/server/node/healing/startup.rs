@@ -19,6 +19,14 @@ use crate::storage::state::{Opened, StateDb, StateSizes};
 /// Read errors count as damage at this start in a row. `serve` pauses between its starts.
 const READ_ATTEMPTS: u64 = 5;
 
+/// A node that spares the only replica of a machine salvages after all, once it has failed this often more.
+const SPARING_ATTEMPTS: u64 = 3;
+
+/// Ends the record of a node that has examined its damage, and has restarted in order to salvage.
+pub(super) const EXAMINED: &str = " (read several times)";
+/// Ends the record while the node runs with its damage. A fault replaces the record.
+const TOLERATED: &str = " (tolerated)";
+
 /// Opens the state of the groups that have `logs`. Blocks, for long if it copies the state.
 pub fn open_state(
     path: &Path,
@@ -26,62 +34,92 @@ pub fn open_state(
     logs: &BTreeMap<GroupId, GroupLog>,
 ) -> Result<(StateDb, Opened), Error> {
     salvage::settle(path)?;
-    if !salvage::is_interrupted(path)? {
-        let record = DamageRecord::of(path);
-        if record.read()?.is_none() {
-            match StateDb::open(path, sizes) {
-                Err(_) if record.read()?.is_some() => {}
-                opened => return opened,
-            }
-        }
-        let problem = record.read()?.unwrap_or_default();
-        if is_read_error(&problem) {
-            if reads_nothing(path) {
-                return Err(Fault::new(format!("{problem}. No file was changed: see to the disk")).into());
-            }
-            if record.count_attempt()? < READ_ATTEMPTS {
-                tracing::info!(problem, "opening the state database again after a read error");
-                record.remove()?;
-                return StateDb::open(path, sizes);
-            }
-        }
-        if let missing_bytes @ 1.. = salvage_space::missing_bytes(path) {
-            return open_damaged(path, sizes, missing_bytes);
-        }
-        tracing::warn!(problem, "the state database is damaged: copying the readable rows");
+    if !salvage::is_interrupted(path)?
+        && let Some(opened) = open_unsalvaged(path, sizes, logs)?
+    {
+        return Ok(opened);
     }
     let salvaged = replace(path, sizes, logs);
     salvaged.and(salvage::settle(path).map_err(Error::from))?;
     StateDb::open(path, sizes)
 }
 
-/// Opens a database that cannot be salvaged yet. Only the replicas that read a bad block halt.
-fn open_damaged(path: &Path, sizes: StateSizes, missing_bytes: u64) -> Result<(StateDb, Opened), Error> {
-    let missing = HumanBytes(missing_bytes);
-    let opened = StateDb::open_damaged(path, sizes).map_err(|why| {
-        let why = why.to_string();
-        let why = why.trim_end_matches(REPAIR).trim_end_matches(['.', ' ']);
-        Error::Damaged(format!("{why}. Free {missing} on its disk, so that the node can salvage it"))
-    })?;
-    tracing::warn!(%missing, "the state database is damaged, and the disk has too little room to salvage it");
-    Ok(opened)
-}
-
-fn replace(path: &Path, sizes: StateSizes, logs: &BTreeMap<GroupId, GroupLog>) -> Result<(), Error> {
-    let Some(catalog) = logs.get(&GroupId::CATALOG) else {
-        return Err(Error::Damaged(format!("{} is damaged, and the log is empty. {REPAIR}", path.display())));
+/// Opens the state as it is. Returns `None` if it should be salvaged instead.
+fn open_unsalvaged(
+    path: &Path,
+    sizes: StateSizes,
+    logs: &BTreeMap<GroupId, GroupLog>,
+) -> Result<Option<(StateDb, Opened)>, Error> {
+    let record = DamageRecord::of(path);
+    if record.read()?.is_none() {
+        match StateDb::open(path, sizes) {
+            Err(_) if record.read()?.is_some() => {}
+            opened => return opened.map(Some),
+        }
+    }
+    let recorded = record.read()?.unwrap_or_default();
+    let problem = problem_in(&recorded);
+    let read_attempts = if is_read_error(problem) { READ_ATTEMPTS } else { 0 };
+    if read_attempts > 0 && reads_nothing(path) {
+        return Err(Fault::new(format!("{problem}. No file was changed: see to the disk")).into());
+    }
+    let has_failed = problem == recorded;
+    let attempts = if has_failed { record.count_attempt()? } else { 0 };
+    if has_failed && attempts < read_attempts {
+        tracing::info!(problem, "opening the state database again after a read error");
+        record.remove()?;
+        return StateDb::open(path, sizes).map(Some);
+    }
+    let open_damaged = || {
+        let opened = StateDb::open_damaged(path, sizes)?;
+        record.write(&format!("{problem}{TOLERATED}"))?;
+        Ok::<_, Error>(opened)
     };
-    let salvage = Salvage::begin(path, sizes, logs.keys().copied())?;
-    if catalog.start.0 > Index(0)
-        && catalog.membership.1.voters.len() < 2
-        && let Some(problem) = salvage.problem_of(GroupId::CATALOG)?
-    {
+    if let missing_bytes @ 1.. = salvage_space::missing_bytes(path) {
+        let missing = HumanBytes(missing_bytes);
+        tracing::warn!(%missing, "the state database is damaged, and the disk has too little room to salvage \
+            it");
+        return open_damaged().map(Some).map_err(|why| {
+            let why = why.to_string();
+            let why = why.trim_end_matches(REPAIR).trim_end_matches(['.', ' ']);
+            Error::Damaged(format!("{why}. Free {missing} on its disk, so that the node can salvage it"))
+        });
+    }
+    // A salvage halts a machine with holes, and nothing could fill those of an only replica.
+    let only_replicas = logs.iter().filter(|(_, log)| is_only_copy(log)).map(|(group, _)| *group);
+    let damaged = salvage::damaged_among(path, only_replicas)?;
+    if let Some(problem) = damaged.get(&GroupId::CATALOG) {
         return Err(Error::Damaged(format!(
             "the catalog in the state database is damaged, and no other node votes: {problem}. Move the data \
              directory away, and run `statehouse restore LOCATION --data-dir DIR`"
         )));
     }
-    Ok(salvage.finish(|group, problem| {
+    if !damaged.is_empty()
+        && !recorded.ends_with(EXAMINED)
+        && attempts <= read_attempts + SPARING_ATTEMPTS
+        && let Ok(opened) = open_damaged()
+    {
+        tracing::warn!(problem, "the only replica of a machine is damaged: running without compactions");
+        return Ok(Some(opened));
+    }
+    tracing::warn!(problem, "the state database is damaged: copying the readable rows");
+    Ok(None)
+}
+
+fn problem_in(record: &str) -> &str {
+    record.trim_end_matches(EXAMINED).trim_end_matches(TOLERATED)
+}
+
+/// Whether neither another replica nor the log can supply a group's rows.
+fn is_only_copy(log: &GroupLog) -> bool {
+    log.start.0 > Index(0) && log.membership.1.voters.len() < 2
+}
+
+fn replace(path: &Path, sizes: StateSizes, logs: &BTreeMap<GroupId, GroupLog>) -> Result<(), Error> {
+    if !logs.contains_key(&GroupId::CATALOG) {
+        return Err(Error::Damaged(format!("{} is damaged, and the log is empty. {REPAIR}", path.display())));
+    }
+    Ok(Salvage::begin(path, sizes, logs.keys().copied())?.finish(|group, problem| {
         tracing::error!(%group, problem, "the state of a replica is damaged");
         match logs[&group].start.0 {
             Index(0) => Remedy::Replay,
@@ -94,5 +132,6 @@ fn replace(path: &Path, sizes: StateSizes, logs: &BTreeMap<GroupId, GroupLog>) -
 pub fn known_damage(path: &Path, found: &StartupState) -> Result<Damage, Fault> {
     let damaged = found.halted.iter().filter(|(_, record)| record.is_damaged);
     let replicas = damaged.map(|(group, record)| (*group, record.why.clone())).collect();
-    Ok(Damage { state: DamageRecord::of(path).read()?, replicas, ..Damage::default() })
+    let state = DamageRecord::of(path).read()?.map(|record| problem_in(&record).to_owned());
+    Ok(Damage { state, replicas, ..Damage::default() })
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use indicatif::HumanBytes;
 use tokio::time::sleep;
 
+use super::startup::EXAMINED;
 use super::{Healer, ROUND};
 use crate::error::Error;
 use crate::id::{GroupId, Index};
@@ -27,7 +28,7 @@ const PAUSE_MS_MIN: u64 = 2_000;
 /// Read errors count as damage once they have lasted this long.
 const READ_ERRORS_MS: u64 = 10_000;
 
-/// A node that has run for this long has overcome the read errors before its start.
+/// A node that has run for this long begins the count of its failed starts again.
 const STABLE_MS: u64 = 60_000;
 
 /// The result of reading all files of the state.
@@ -48,18 +49,20 @@ impl Healer {
             if let Some(problem) = self.context.state.take_bad_read() {
                 self.note_damaged_state(problem);
             }
+            if !is_stable && self.now_ms() >= STABLE_MS {
+                let record = DamageRecord::of(&self.directory.state());
+                let forgotten = background::blocking("tidying", move || record.forget_attempts());
+                is_stable = forgotten.await.flatten().is_ok();
+            }
             let Some(problem) = self.context.damage.lock().state.clone() else {
                 found_ms = None;
-                if !is_stable && self.now_ms() >= STABLE_MS {
-                    let record = DamageRecord::of(&self.directory.state());
-                    let forgotten = background::blocking("tidying", move || record.forget_attempts());
-                    is_stable = forgotten.await.flatten().is_ok();
-                }
                 continue;
             };
             let found_ms = *found_ms.get_or_insert(self.now_ms());
             match self.examine(problem, found_ms).await {
-                Ok(Some(problem)) => return self.context.fail(self.context.state.stop_damaged(&problem)),
+                Ok(Some(problem)) => {
+                    return self.context.fail(self.context.state.stop_damaged(&(problem + EXAMINED)));
+                }
                 Ok(None) => {}
                 Err(why) => tracing::warn!(%why, "cannot examine the state's files; retrying"),
             }
@@ -78,7 +81,8 @@ impl Healer {
         let begun_ms = self.now_ms();
         let Survey { problem, skipped } = self.survey().await?;
         // A scan does not read a file's filter, so a lookup may have met damage that a survey does not find.
-        let is_lasting = reported.contains("Corruption") && !is_read_error(&reported) && !self.is_alone();
+        let is_lasting =
+            reported.contains("Corruption") && !is_read_error(&reported) || self.context.state.runs_damaged();
         let Some(problem) = problem.or(is_lasting.then_some(reported)) else {
             tracing::info!("the state database can be read again");
             self.context.damage.lock().clear_state();
@@ -104,10 +108,6 @@ impl Healer {
             sleep(ROUND).await;
         }
         Ok(None)
-    }
-
-    fn is_alone(&self) -> bool {
-        self.catalog.load().nodes.len() < 2
     }
 
     async fn survey(&self) -> Result<Survey, Error> {
@@ -141,12 +141,6 @@ impl Healer {
     ) -> Result<Option<String>, Error> {
         if is_read_error(problem) && (lasted_ms < READ_ERRORS_MS || reads_nothing(&self.directory.state())) {
             return Ok(Some("the error may pass, so the node reads its files again. See to the disk".into()));
-        }
-        if self.is_alone() {
-            return Ok(Some(format!(
-                "no other node has a copy, so the node goes on serving the readable rows. Back up the intact \
-                 machines. For each machine that fails its verification, {RESTORE}"
-            )));
         }
         if let bytes @ 1.. = self.context.state.bytes_missing_for_salvage(skipped)? {
             return Ok(Some(format!("the node heals once {} more are free on its disk", HumanBytes(bytes))));

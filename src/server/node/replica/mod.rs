@@ -671,13 +671,18 @@ impl Replica {
         self.halt_end() == Some(HaltEnd::Healing)
     }
 
+    /// Whether it is halted because of damage, also if it only waits for a bad block that is still in use.
+    pub(in crate::node) fn is_stopped_by_damage(&self, context: &NodeContext) -> bool {
+        self.is_damaged() || self.awaits_retry() && context.damage.lock().state.is_some()
+    }
+
     /// Whether this replica is closed because it has moved to another node.
     fn has_moved(&self) -> bool {
         self.halted.load().as_ref().as_ref().is_some_and(|halted| halted.why == MOVED)
     }
 
     /// Whether the machine is halted until another attempt to apply an entry.
-    pub(super) fn awaits_retry(&self) -> bool {
+    pub(in crate::node) fn awaits_retry(&self) -> bool {
         self.halt_end() == Some(HaltEnd::Retry)
     }
 

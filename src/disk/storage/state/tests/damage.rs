@@ -184,8 +184,8 @@ fn a_machine_without_rows_in_a_damaged_file_has_no_hole() {
     let place = tempfile::tempdir().unwrap();
     let path = place.path().join("state");
     flip(&filled(&path).1, 0);
-    let salvage = Salvage::begin(&path, StateSizes::default(), [GroupId::CATALOG].into_iter()).unwrap();
-    assert_eq!(salvage.problem_of(GroupId::CATALOG).unwrap(), None);
+    let damaged = salvage::damaged_among(&path, [GroupId::CATALOG, GROUPS[0]].into_iter()).unwrap();
+    assert_eq!(Vec::from_iter(damaged.into_keys()), [GROUPS[0]]);
 }
 
 /// The files of this process below `path` that are removed, and still take their space.
