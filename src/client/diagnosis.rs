@@ -61,6 +61,12 @@ pub fn reported(nodes: &[NodeOverview]) -> Vec<Finding> {
 
 /// The reported problems, and those that show only when nodes are compared. Failures come first.
 fn examine(nodes: &[NodeOverview], outdated_machines: &[String]) -> Vec<Finding> {
+    if nodes.is_empty() {
+        let problem = "no node was examined: the node that has answered waits for a copy of the catalog. Its \
+            log names the cause, and other endpoints may know more";
+        let check = HealthCheck { name: "report".into(), problem: problem.into(), fails: true };
+        return vec![Finding { node: "cluster".into(), check }];
+    }
     let mut findings = reported(nodes);
     let mut warn = |node: &str, name: &str, problem| {
         let check = HealthCheck { name: name.into(), problem, fails: false };
@@ -149,6 +155,11 @@ mod tests {
             member,
             report: Ok(NodeReport { clock_offset_ms, unapplied, ..NodeReport::default() }),
         }
+    }
+
+    #[test]
+    fn a_survey_without_nodes_is_a_failure() {
+        assert!(Diagnosis::of(Vec::new(), &[]).has_failures());
     }
 
     #[test]
