@@ -115,19 +115,27 @@ fn a_start_with_a_wrong_clock_and_the_advised_rewind_expire_nothing() {
 }
 
 #[test]
-fn a_recovery_with_a_wrong_clock_expires_no_key() {
+fn a_recovery_and_a_restore_with_a_wrong_clock_expire_no_key() {
     let root = directory();
     let clocks = Clocks::new(root.path());
     let node = clocks.start_alone().with_machine("sum", &component("counter"));
     fill(&node);
+    let location = path(root.path(), "backups");
+    node.run(["backup", &location]).ok();
     node.stop();
     clocks.set(0, 2 * DAY_S);
     let mut recover = program();
     recover.args(["recover", "--data-dir", &path(root.path(), "a"), "--yes"]);
     run_with(&mut clocks.show(0, recover), b"").ok();
     let node = clocks.start_alone();
-    assert_eq!(["10", "1"].map(|number| add(&node, number)), ["11", "1"]);
-    assert_has(node.run(["machine", "show", "sum"]).ok(), &["\nkept      "]);
+    let assert_young = || {
+        assert_eq!(["10", "1"].map(|number| add(&node, number)), ["11", "1"]);
+        assert_has(node.run(["machine", "show", "sum"]).ok(), &["\nkept      "]);
+    };
+    assert_young();
+    node.run(["machine", "delete", "sum"]).ok();
+    node.run(["restore", &location, "--machine", "sum"]).ok();
+    assert_young();
 }
 
 #[test]

@@ -16,7 +16,7 @@ use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 
 use super::transfers::{ANY_OFFSET, PIECES_MAX, Pipe, interrupted};
-use super::{Backups, UNFINISHED_RESTORE, batch_of, take_over, with_accounts};
+use super::{Backups, UNFINISHED_RESTORE, append_gap, batch_of, take_over, with_accounts};
 use crate::access::{
     self, ApplicationChange, BindingAction, Enable, GrantChange, RoleRecord, RulesChange, SECRET_BYTES,
 };
@@ -210,7 +210,9 @@ impl Backups {
                 backups.check_indexes(group, module)?;
             }
             let mark = backups.mark(&header, &log, request.keep_history, seen)?;
-            let mark = mark.map(|mark| with_accounts(mark, backups.catalog.load().version()));
+            let version = backups.catalog.load().version();
+            let mark = mark.map(|mark| with_accounts(mark, version));
+            mark.iter().for_each(|mark| append_gap(&mut log, mark, version));
             backups.write_log(take_over(group, &mut log, replica, mark))?;
             Ok::<_, Error>(log)
         };

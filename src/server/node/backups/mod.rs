@@ -46,6 +46,7 @@ use crate::backup::{ExportStep, ImportStep};
 use crate::entry::{Entry, EntryKind, GroupLog, HardState, LogWrite, Membership};
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, Digest, GroupId, Index, NodeId, ReplicaId, Term};
+use crate::machine::aging::TimeGap;
 use crate::machine::batch::Batch;
 use crate::messages::backup::{ExportRequest, ImportRequest, Piece, StepResponse};
 use crate::storage::directory::Directory;
@@ -184,6 +185,27 @@ fn with_accounts(fork: Batch, version: ClusterVersion) -> Batch {
     } else {
         Batch { version: ClusterVersion::ACCOUNTS.0, ..fork }
     }
+}
+
+/// Keeps the time up to a fork from aging the machine's data: either clock may be wrong.
+fn append_gap(log: &mut GroupLog, fork: &Batch, version: ClusterVersion) {
+    if version < ClusterVersion::ELAPSED_TIME {
+        return;
+    }
+    let (last, term) = log.entries.last().map_or(log.start, |entry| (entry.index, entry.term));
+    let gap = Batch {
+        // A fork trusts the clock only if that is ahead of the last batch.
+        time_ms: fork.time_ms.saturating_sub(1),
+        operations: vec![TimeGap { from_ms: 0 }.into()],
+        begins_term: true,
+        version: ClusterVersion::ELAPSED_TIME.0,
+    };
+    log.entries.push(Entry {
+        index: last.next(),
+        term,
+        kind: EntryKind::Batch,
+        data: gap.encode_to_vec().into(),
+    });
 }
 
 /// Turns a log into that of a group whose only voter is `replica`, and in which all entries are committed.

@@ -10,13 +10,12 @@ use std::path::Path;
 
 use prost::Message;
 
-use super::{batch_of, take_over, with_accounts};
+use super::{append_gap, batch_of, take_over, with_accounts};
 use crate::catalog::{Catalog, Change, FOUNDER, MachineRecord, Survivor};
 use crate::construct;
 use crate::entry::{Entry, EntryKind, GroupLog, LogWrite, Membership};
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, Digest, GroupId, Index, LogTime, NodeId, ReplicaId};
-use crate::machine::aging::TimeGap;
 use crate::machine::batch::{Act, AppliedState, Batch, KvModules};
 use crate::machine::outbox::{self, Accounts, LogPoint, OutboxStep, Step};
 use crate::machine::view::Table;
@@ -202,9 +201,7 @@ impl Recovery {
         let fork = with_accounts(fork, self.version);
         for SurvivingMachine { group, replica, .. } in self.machines {
             let mut log = self.found.take(group).0;
-            if self.version >= ClusterVersion::ELAPSED_TIME {
-                append_gap(&mut log, &fork);
-            }
+            append_gap(&mut log, &fork, self.version);
             writes.push(take_over(group, &mut log, replica, Some(fork.clone())));
         }
         let log = LogThread::start(self.log, drop, drop)?;
@@ -257,24 +254,6 @@ fn pair_in<'a>(
 
 fn imports_messages(modules: &Modules, module: Digest) -> bool {
     modules.load(module).is_ok_and(|bytes| validate::imports(&bytes, "messages"))
-}
-
-/// Keeps the time up to a fork from aging the machine's data: it comes from the clock of one computer.
-fn append_gap(log: &mut GroupLog, fork: &Batch) {
-    let (last, term) = log.entries.last().map_or(log.start, |entry| (entry.index, entry.term));
-    let gap = Batch {
-        // A fork trusts the clock only if that is ahead of the last batch.
-        time_ms: fork.time_ms.saturating_sub(1),
-        operations: vec![TimeGap { from_ms: 0 }.into()],
-        begins_term: true,
-        version: ClusterVersion::ELAPSED_TIME.0,
-    };
-    log.entries.push(Entry {
-        index: last.next(),
-        term,
-        kind: EntryKind::Batch,
-        data: gap.encode_to_vec().into(),
-    });
 }
 
 /// What the node has of a machine, or why the machine is lost.
