@@ -9,7 +9,7 @@ use super::atomic_file::{NewFile, io_fault, remove_if_there};
 use crate::error::Fault;
 
 const FILE_NAME: &str = "DAMAGED";
-/// Has a byte for each start that has followed a read error.
+/// Has a line for each start in a row that has followed the same failure.
 const ATTEMPTS_FILE: &str = "ATTEMPTS";
 
 /// Ends the fault of a node that has stopped with a [`DamageRecord`].
@@ -80,14 +80,17 @@ impl DamageRecord {
         self.remove_file(FILE_NAME)
     }
 
-    /// Counts a start after a read error, and returns the number of such starts.
-    pub fn count_attempt(&self) -> Result<u64, Fault> {
+    /// Counts a start after `problem`, and returns the number of such starts in a row. Read errors in
+    /// changing places do not add up: they blame the disk, not a file.
+    pub fn count_attempt(&self, problem: &str) -> Result<u64, Fault> {
         let path = self.database.join(ATTEMPTS_FILE);
-        let counted = File::options().create(true).append(true).open(&path).and_then(|mut file| {
-            file.write_all(b".")?;
-            file.metadata()
-        });
-        counted.map(|file| file.len()).map_err(|e| io_fault("writing", &path, &e))
+        let place = problem.find("While pread").map_or("", |at| &problem[at..]);
+        let place = place.split(": Input/output error").next().unwrap_or_default();
+        let former = std::fs::read_to_string(&path).unwrap_or_default();
+        let attempts = former.lines().filter(|line| *line == place).count() + 1;
+        std::fs::write(&path, format!("{place}\n").repeat(attempts))
+            .map_err(|e| io_fault("writing", &path, &e))?;
+        Ok(attempts as u64)
     }
 
     pub fn forget_attempts(&self) -> Result<(), Fault> {
@@ -97,5 +100,24 @@ impl DamageRecord {
     fn remove_file(&self, name: &str) -> Result<(), Fault> {
         let path = self.database.join(name);
         remove_if_there(&path).map_err(|e| io_fault("removing", &path, &e))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_read_errors_in_one_place_add_up() {
+        let place = tempfile::tempdir().unwrap();
+        let record = DamageRecord::of(place.path());
+        let count = |(doing, offset)| {
+            let error = format!(
+                "{doing} failed: IO error: While pread offset {offset} len 9: 7.sst: Input/output error"
+            );
+            assert!(is_read_error(&error));
+            record.count_attempt(&error).unwrap()
+        };
+        assert_eq!([("reading", 0), ("writing", 0), ("reading", 9), ("reading", 0)].map(count), [1, 2, 1, 1]);
     }
 }

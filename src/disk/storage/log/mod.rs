@@ -32,6 +32,7 @@ use std::sync::Arc;
 
 use self::row::{Key, Own};
 use self::watermark::{Reading, Watermark};
+use super::atomic_file::io_fault;
 use super::db::{Db, DbOptions, FamilyName, ReadOnlyDb, Scan};
 use super::directory::DirectoryLock;
 use super::scrub::{LAST_KEY, Scrub};
@@ -253,7 +254,7 @@ impl GroupLogIndex {
 
 /// Compares the log with its watermark before anything is changed.
 fn check_mark(directory: &Path, mark_path: &Path, sizes: DbOptions) -> Result<(), Error> {
-    let acknowledged = match Watermark::read(mark_path).map_err(|e| mark_fault(mark_path, &e))? {
+    let acknowledged = match Watermark::read(mark_path).map_err(|e| io_fault("reading", mark_path, &e))? {
         Reading::Nothing => return Ok(()),
         Reading::UpTo(sequence) => sequence,
         Reading::Damaged => {

@@ -24,6 +24,9 @@ pub(super) const HOLES_KEY: &[u8] = prefixes::HOLES;
 /// A page ends with the row that reaches this size.
 const PAGE_BYTES: usize = 256 << 10;
 
+/// A disk that fails some reads at random must leave no holes.
+const READINGS: u32 = 10;
+
 /// The search for the end of a hole varies this many bytes of a key.
 const VARIED_BYTES_MAX: usize = 128;
 
@@ -249,13 +252,15 @@ pub struct Page {
 }
 
 impl Page {
-    /// Reads the first page of `range`. It has a problem only if two readings have failed.
+    /// Reads the first page of `range`. It has a problem only if all readings have failed.
     pub fn read(view: &dyn View, range: &KeyRange) -> Page {
-        Page::read_once(view, range).or_else(|_| Page::read_once(view, range)).unwrap_or_else(|fault| Page {
-            range: KeyRange { end: end_of_hole(view, range), ..range.clone() },
-            rows: Vec::new(),
-            problem: Some(fault.to_string()),
-        })
+        (1..READINGS)
+            .fold(Page::read_once(view, range), |read, _| read.or_else(|_| Page::read_once(view, range)))
+            .unwrap_or_else(|fault| Page {
+                range: KeyRange { end: end_of_hole(view, range), ..range.clone() },
+                rows: Vec::new(),
+                problem: Some(fault.to_string()),
+            })
     }
 
     fn read_once(view: &dyn View, range: &KeyRange) -> Result<Page, Fault> {

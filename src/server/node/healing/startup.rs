@@ -11,12 +11,12 @@ use crate::id::{GroupId, Index};
 use crate::node::replica::damage::Damage;
 use crate::node::replica::halt_record::HaltRecord;
 use crate::node::replica::open::StartupState;
-use crate::storage::damage::{DamageRecord, is_read_error, reads_nothing};
+use crate::storage::damage::{DamageRecord, NEXT_START, is_read_error, reads_nothing};
 use crate::storage::state::salvage::{self, Remedy, Salvage};
 use crate::storage::state::salvage_space;
 use crate::storage::state::{Opened, StateDb, StateSizes};
 
-/// Read errors count as damage at this start in a row. `serve` pauses between its starts.
+/// Read errors in one place count as damage at this start in a row. `serve` pauses between its starts.
 const READ_ATTEMPTS: u64 = 5;
 
 /// A node that spares the only replica of a machine salvages after all, once it has failed this often more.
@@ -64,7 +64,7 @@ fn open_unsalvaged(
         return Err(Fault::new(format!("{problem}. No file was changed: see to the disk")).into());
     }
     let has_failed = problem == recorded;
-    let attempts = if has_failed { record.count_attempt()? } else { 0 };
+    let attempts = if has_failed { record.count_attempt(problem)? } else { 0 };
     if has_failed && attempts < read_attempts {
         tracing::info!(problem, "opening the state database again after a read error");
         record.remove()?;
@@ -119,13 +119,15 @@ fn replace(path: &Path, sizes: StateSizes, logs: &BTreeMap<GroupId, GroupLog>) -
     if !logs.contains_key(&GroupId::CATALOG) {
         return Err(Error::Damaged(format!("{} is damaged, and the log is empty. {REPAIR}", path.display())));
     }
-    Ok(Salvage::begin(path, sizes, logs.keys().copied())?.finish(|group, problem| {
+    let finished = Salvage::begin(path, sizes, logs.keys().copied())?.finish(|group, problem| {
         tracing::error!(%group, problem, "the state of a replica is damaged");
         match logs[&group].start.0 {
             Index(0) => Remedy::Replay,
             start => Remedy::Halt(HaltRecord::damaged(problem).encode(), start),
         }
-    })?)
+    });
+    // For example, another program has taken the room.
+    finished.map_err(|fault| Fault::new(format!("the salvage was interrupted: {fault}; {NEXT_START}")).into())
 }
 
 /// The damage that earlier runs have recorded.
