@@ -68,9 +68,6 @@ const REPLACING_KEY: &[u8] = prefixes::REPLACING;
 /// value is the reason. It disappears with the rows when they are replaced or dropped.
 const HALTED_KEY: &[u8] = prefixes::HALTED;
 
-/// Approximate size of the files in which rows of a replacement are ingested.
-const FILE_BYTES: u64 = 64 << 20;
-
 /// Files of replaced rows that are dropped in one call.
 const FILES_DROPPED: usize = 2;
 
@@ -353,6 +350,7 @@ impl StateDb {
             state: self,
             index,
             generation,
+            file_bytes: self.db.new_file_bytes(),
             file: None,
             complete: BTreeMap::new(),
             key: Vec::new(),
@@ -514,6 +512,8 @@ pub struct Replacement<'a> {
     state: &'a StateDb,
     index: Index,
     generation: Generation,
+    /// The approximate size of each file.
+    file_bytes: u64,
     /// The file for the next rows, and their table.
     file: Option<(Table, SortedFile<'a>)>,
     /// The complete files of each table.
@@ -524,7 +524,7 @@ pub struct Replacement<'a> {
 impl Replacement<'_> {
     /// Adds a row. Rows must come in the order of the tables, and of the keys in each table.
     pub fn put(&mut self, table: Table, row: &[u8], value: &[u8]) -> Result<(), Fault> {
-        if self.file.as_ref().is_some_and(|(of, file)| *of != table || file.size_bytes() >= FILE_BYTES) {
+        if self.file.as_ref().is_some_and(|(of, file)| *of != table || file.size_bytes() >= self.file_bytes) {
             self.complete_file()?;
         }
         let (_, file) = match &mut self.file {

@@ -60,12 +60,27 @@ struct Levels {
     own: DiskLevel,
     /// With the monotonic time at which each alarm ends.
     others: BTreeMap<NodeId, (DiskLevel, u64)>,
+    /// The last work that has found no room, and the monotonic time at which it is forgotten.
+    lack: Option<(String, u64)>,
 }
+
+/// Work that still has no room tries again sooner.
+const LACK_MS: u64 = 15_000;
 
 impl DiskAlarms {
     /// The level of this node's disk.
     pub fn own(&self) -> DiskLevel {
         self.levels.lock().own
+    }
+
+    /// Records that some work waits for room on this node's disk.
+    pub fn note_lack(&self, problem: String, now_ms: u64) {
+        self.levels.lock().lack = Some((problem, now_ms + LACK_MS));
+    }
+
+    /// The work that waits for room on this node's disk.
+    pub fn lack(&self, now_ms: u64) -> Option<String> {
+        self.levels.lock().lack.clone().filter(|(_, until_ms)| now_ms < *until_ms).map(|(problem, _)| problem)
     }
 
     /// Records the level of this node's disk, and ends the alarms that were not repeated.

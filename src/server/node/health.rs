@@ -223,7 +223,9 @@ impl Health {
             HumanBytes(space.free_bytes),
             HumanBytes(space.total_bytes)
         );
+        let lack = self.context.disks.lack(self.context.clock.now().monotonic_ms);
         match self.context.disks.own() {
+            DiskLevel::Normal | DiskLevel::Low if lack.is_some() => lack.map(Problem::Warning),
             DiskLevel::Normal => None,
             DiskLevel::Low => Some(Problem::Warning(format!(
                 "the disk is nearly full, so end users cannot add data: {rest}"

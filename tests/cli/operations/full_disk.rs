@@ -6,6 +6,7 @@ use statehouse::error::Error;
 use super::*;
 use crate::faults::{put, value};
 use crate::harness::damage::bytes_of_files;
+use crate::harness::process::write_file;
 use crate::harness::small_disk::{SmallDisk, occupy};
 
 /// Puts keys at about 30 MB a second until they are refused, and returns the reason.
@@ -140,4 +141,31 @@ fn deleting_rows_frees_the_full_disk_of_a_typed_machine() {
         "rows deleted: 5990"
     );
     WAIT.until("rows are accepted", || aging::import_lots(&node, 0..1).is_ok());
+}
+
+#[test]
+#[ignore = "mounts a file system: make test-disks"]
+fn a_snapshot_waits_for_room_instead_of_filling_the_disk() {
+    let (root, small) = (directory(), directory());
+    let disk = SmallDisk::mount(small.path(), "128m");
+    let settings = "[storage]\nlog_keep_entries = 0\ndisk_free_bytes_min = 1048576\n";
+    let config = write_file(root.path(), "settings.toml", settings);
+    let a = start(root.path(), "a", &["--bootstrap", "--config", &config]);
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = Client::new([&a.client]).unwrap();
+        for number in 0..700 {
+            client.apply("kv", put(number)).await.unwrap();
+        }
+    });
+    a.stop();
+    let a = start(root.path(), "a", &["--config", &config]);
+    let b = start(small.path(), "b", &["--join", &a.client, "--config", &config]);
+    WAIT.until("`doctor` names the disk", || a.run(["doctor"]).text().contains("more on the disk of b"));
+    a.run(["kv", "put", "meanwhile", "1"]).ok();
+    disk.resize("512m");
+    WAIT.until("the replica has its copy", || {
+        bytes_of_files(&small.path().join("b/state"), "sst") > 40 << 20
+    });
+    assert_eq!(b.run(["kv", "get", "k699"]).stdout, value(699));
+    b.stop();
 }

@@ -26,11 +26,15 @@ const PREFIX_BYTES: usize = 8;
 /// Scales files and levels down on a disk of less than 16 GiB. A compaction needs free space for all that it
 /// rewrites.
 pub(super) fn fit_to_disk(options: &mut Options, path: &Path) {
-    let file_bytes = DiskSpace::of(path).map_or(FILE_BYTES_MAX, |space| space.total_bytes / 256);
-    let file_bytes = file_bytes.clamp(1 << 20, FILE_BYTES_MAX);
+    let file_bytes = file_bytes_on(path);
     options.set_target_file_size_base(file_bytes);
     options.set_max_bytes_for_level_base(4 * file_bytes);
     options.set_max_compaction_bytes(12 * file_bytes);
+}
+
+fn file_bytes_on(path: &Path) -> u64 {
+    let disk = path.ancestors().find_map(DiskSpace::of);
+    disk.map_or(FILE_BYTES_MAX, |space| space.total_bytes / 256).clamp(1 << 20, FILE_BYTES_MAX)
 }
 
 /// The first and the last key of the files that contain deletions.
@@ -43,6 +47,11 @@ fn deleted_keys(files: &[LiveFile]) -> (Option<Vec<u8>>, Option<Vec<u8>>) {
 }
 
 impl Db {
+    /// The size of the files that a compaction writes on this disk.
+    pub fn new_file_bytes(&self) -> u64 {
+        file_bytes_on(&self.path)
+    }
+
     /// Makes writes wait for compactions sooner, or as usual again. One compaction rewrites the whole first
     /// level, so a backlog from a busy computer could take the rest of the disk. An error does not stop the
     /// database.

@@ -211,7 +211,8 @@ fn an_interrupted_replacement_is_reported_at_every_open_until_it_is_repeated() {
 #[test]
 fn a_replacement_of_more_than_one_file_is_whole() {
     let (_place, state) = new_state();
-    const ROWS: u64 = FILE_BYTES / VALUE_BYTES as u64 + 2;
+    // More than the largest file holds.
+    const ROWS: u64 = (64 << 20) / VALUE_BYTES as u64 + 2;
     const VALUE_BYTES: usize = 1 << 20;
     // Random bytes, which do not compress.
     let value = |row: u64| {

@@ -398,6 +398,9 @@ pub struct SnapshotOffer {
     /// Whether it replaces the state of a replica whose log is good.
     #[prost(bool, tag = "10")]
     pub reseed: bool,
+    /// The room for its file and its rows. Releases up to 0.5.0 neither send nor check it.
+    #[prost(uint64, tag = "11")]
+    pub needed_bytes: u64,
 }
 
 /// A group's membership.
@@ -437,6 +440,7 @@ impl SnapshotOffer {
             time_ms: time.0,
             to: to.0,
             reseed: false,
+            needed_bytes: 0,
         }
     }
 

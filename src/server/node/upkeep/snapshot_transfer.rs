@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use indicatif::HumanBytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -47,6 +48,9 @@ const HEAD_TRIES: u32 = 100;
 const TIE_WAIT: Duration = Duration::from_secs(10);
 const TIE_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Pause before a snapshot is refused for lack of room, because the group asks again at once.
+const ROOM_PAUSE: Duration = Duration::from_secs(5);
+
 /// A vote on the sender's hash, which fails if its state must not be copied.
 type Vote = BoxFuture<'static, Result<(), Error>>;
 
@@ -75,6 +79,25 @@ impl SnapshotTransfers {
             receivers: Mutex::default(),
             turns: Mutex::default(),
         }
+    }
+
+    /// Fails if a snapshot would fill the disk, which would stop the node with all of its replicas.
+    async fn check_room(&self, group: GroupId, bytes: u64) -> Result<(), Error> {
+        let context = &self.context;
+        let missing_bytes = context.state.free_bytes().map_or(0, |free| bytes.saturating_sub(free));
+        if missing_bytes == 0 {
+            return Ok(());
+        }
+        let machine = self.registry.by_group(group);
+        let name = machine.as_ref().map_or("the catalog", |machine| &machine.record.name);
+        let problem = format!(
+            "a replica of {name} waits for a snapshot, which needs {} more on the disk of {}: enlarge it",
+            HumanBytes(missing_bytes),
+            context.name
+        );
+        context.disks.note_lack(problem.clone(), context.clock.now().monotonic_ms);
+        tokio::time::sleep(ROOM_PAUSE).await;
+        Err(Error::Unavailable(problem))
     }
 
     fn turn(&self, group: GroupId) -> Arc<tokio::sync::Mutex<()>> {
@@ -141,11 +164,15 @@ impl SnapshotTransfers {
     ) -> Result<Index, Error> {
         let SnapshotWanted { group, to, node, term, least } = *wanted;
         let reseed = vote.is_none();
+        let row_bytes = self.context.state.file_bytes(group);
+        self.check_room(group, row_bytes).await?;
         let (applied_state, raft_head) = self.make_snapshot(group, least, reseed).await?;
         let from = self.router.group_status(group).await.map(|status| status.replica);
         let from = from.ok_or_else(|| Error::Unavailable("the group was closed".into()))?;
         let mut offer = SnapshotOffer::new(group, (from, to), term, &raft_head, applied_state.time);
         offer.reseed = reseed;
+        let file = self.context.snapshots.open_outgoing(group, applied_state.index)?;
+        offer.needed_bytes = row_bytes + file.metadata().map_or(0, |file| file.len());
         let send = async {
             if let Some(vote) = vote {
                 vote.await?;
@@ -268,6 +295,7 @@ impl SnapshotTransfers {
                 offer.to
             )));
         }
+        self.check_room(group, offer.needed_bytes).await?;
         let guard = IncomingSnapshotGuard::take(&self.context.incoming, group)?;
         if offer.reseed {
             self.check_reseed(group, Index(offer.index))?;
