@@ -193,24 +193,16 @@ async fn filled(data: &Path) -> Node {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flipped_byte_in_the_state_is_never_an_answer_and_halts_its_machine_by_name() {
+async fn a_flipped_byte_in_the_state_is_never_an_answer_and_fails_its_queries_by_name() {
     let directory = directory();
     let node = filled(directory.path()).await;
     node.stop();
     flip_a_byte(&directory.path().join("state"));
-    // The node starts again at the same address.
-    let client = crate::harness::cluster::ports().client.to_string();
-    let mut serve = crate::harness::process::program();
-    serve.args(["serve", "--json", "--peer", "127.0.0.1:0", "--client", &client, "--data-dir"]);
-    let node = Node::start(serve.arg(directory.path()));
-    SOON.until_async("the machine is halted", async || {
-        let error = check_values(&node, 20).await.expect_err("the flipped byte was not noticed");
-        matches!(error, Error::FailedPrecondition(why) if why.contains("is damaged") && why.contains(".sst"))
-    })
-    .await;
+    let node = Node::start(&mut serve_command(directory.path()));
+    let error = check_values(&node, 20).await.expect_err("the flipped byte was not noticed").to_string();
+    assert!(error.contains("Corruption") && error.contains(".sst"), "{error}");
     let stderr = node.stop();
-    // No request waits for an answer that cannot come.
-    assert!(!stderr.contains("requests are still under way"), "{stderr}");
+    assert!(!stderr.contains("starting again"), "{stderr}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

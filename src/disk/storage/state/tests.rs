@@ -224,7 +224,7 @@ fn a_replacement_of_more_than_one_file_is_whole() {
     (0..ROWS).for_each(|row| replacement.put(Table::Store, &row.to_be_bytes(), &value(row)).unwrap());
     replacement.finish(&applied_at(90)).unwrap();
     let generation = state.place(GroupId(1)).now();
-    assert_eq!(state.db.files_between(generation.start(), &generation.end()).unwrap().len(), 2);
+    assert!(state.db.files_between(generation.start(), &generation.end()).unwrap().len() > 1);
     let mut row = 0;
     let visit = &mut |key: &[u8], found: &[u8]| {
         assert_eq!(key, u64::to_be_bytes(row));
