@@ -12,7 +12,7 @@ use crate::machine::batch::SequenceInfo;
 #[command(
     after_help = format!("{}\n\nThe guest's answer goes to standard output. {} Exits with 1 \
         if the guest refuses the command or fails.\n\nExamples:\n  \
-        statehouse apply notes 'remember the milk'\n  \
+        statehouse apply notes 'milk=two pints'\n  \
         statehouse apply notes @command.bin\n  \
         echo 5 | statehouse apply counter -\n  \
         echo 01ff | statehouse apply counter - --hex\n  \

@@ -106,7 +106,7 @@ use crate::trace::TraceContext;
         statehouse kv put colour green\n  \
         statehouse kv get colour\n  \
         statehouse machine create notes --module notes.component.wasm\n  \
-        statehouse apply notes 'remember the milk'"
+        statehouse apply notes 'milk=two pints'"
 )]
 struct Cli {
     #[command(flatten)]
