@@ -30,6 +30,7 @@ CARGO_TEST := cargo test --locked
 TESTED_BUILD := $(CARGO_TEST) --test cli --no-run
 TESTED := "$$CARGO_TARGET_DIR/debug/statehouse"
 WITH_TESTED := tests/harness/with-program $(TESTED)
+GUIDES := $(WITH_TESTED) python3 -B tests/typed/guides.py
 
 # The programs of the integration tests. Only its own suites build `etcd`.
 TESTS := $(filter-out etcd,$(patsubst tests/%.rs,%,$(subst /main.rs,.rs,$(wildcard tests/*.rs tests/*/main.rs))))
@@ -81,6 +82,7 @@ test-host: build-tests
 		'--test cluster --test lockstep' \
 		'--workspace --exclude tidy --lib --bins $(addprefix --test ,$(filter-out cli cluster lockstep node,$(TESTS)))' \
 		'--workspace --doc' | xargs -L 1 -P 3 $(CARGO_TEST)
+	$(GUIDES) readme kv contract
 
 .PHONY: build-tests
 build-tests: prepare
@@ -89,7 +91,7 @@ build-tests: prepare
 PROJECT_SUITES := $(addprefix test-projects-,rust go python js ts c zig)
 SUITES := check-libraries lint doc check-macos test $(PROJECT_SUITES) $(RELEASES:%=test-upgrade-%) $(addprefix test-,auction \
 	system typed sqlite rust go python javascript other-guests s3 disks console deploy libraries bindings peers \
-	applications java public web simulation clients kubernetes races interpreter crate install package)
+	applications guides java public web simulation clients kubernetes races interpreter crate install package)
 
 .PHONY: test-all
 test-all: ## run every check and suite, and list their results (as root; hours; SUITES='test-s3 test-go' selects)
@@ -264,6 +266,12 @@ test-simulation: prepare ## let `statehouse simulate` find planted faults; ARGS 
 test-web: prepare ## follow docs/tutorial-web.md in two shells and headless Chromium
 	$(TESTED_BUILD)
 	$(WITH_TESTED) tests/web/run $(TESTED)
+
+.PHONY: test-guides
+test-guides: prepare ## follow the README, docs/kv.md and docs/contract.md, and fill the contract's machines with 100 MiB
+	tests/guests/install rust c
+	$(TESTED_BUILD)
+	$(GUIDES) $(or $(ARGS),readme kv large)
 
 .PHONY: test-auction
 test-auction: prepare ## drive examples/auction and the React hooks in headless Chromium

@@ -1,9 +1,9 @@
-"""Runs the code and commands of the tutorial, the page on tables and the README, as a reader would.
+"""Runs the code and commands of the manual's pages and the README, as a reader would.
 
-A block of Python is saved under the last file name before it, or appended if the text says so, and a diff is applied to
-that file. In a console block, each line with `$` is run. The lines below it, if any, are its output, in which `...`
-stands for any text. A command must fail if its output has a line that begins with `error`, or reports problems.
-`module dev` keeps running. Ports are replaced by free ones.
+A block of Python, Rust, C or JSON is saved under the last file name before it, or appended if the text says so, and a
+diff is applied to that file. In a console block, each line with `$` is run. The lines below it, if any, are its output,
+in which `...` stands for any text. A command must fail if its output has a line that begins with `error`, or reports
+problems. `module dev` keeps running. Ports are replaced by free ones.
 """
 
 import contextlib
@@ -11,6 +11,7 @@ import os
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import urllib.request
 from collections.abc import Iterator
@@ -43,6 +44,10 @@ class Shell:
         if " module dev " in command:
             self.develop(command, expected)
             return
+        address = re.search(r"statehouse (?:serve|dev) .*--http (\S+)", command)
+        if address:
+            # A reader is slower than the end of a killed node.
+            wait_for(f"{address[1]} is free", lambda: not is_listening(address[1]))
         # Without `disown`, bash would report a killed node in the output of a later command.
         redirected = f"{{ {command}\n}} </dev/null >'{self.output}' 2>&1"
         self.send(f"{redirected}; echo $? >'{self.status}'; disown -a")
@@ -54,7 +59,7 @@ class Shell:
         assert failed == must_fail, f"{command} exited with {self.status.read_text()}{output}"
         assert matches(expected, output), f"{command} printed:\n{output}"
         # A reader is slower than a node's start.
-        if address := re.search(r"serve .* --http (\S+)", command):
+        if address:
             wait_for(f"{address[1]} is ready", lambda: is_ready(address[1]))
 
     def develop(self, command: str, expected: str) -> None:
@@ -73,6 +78,12 @@ class Shell:
 
 def matches(expected: str, output: str) -> bool:
     return not expected or bool(re.fullmatch(".*".join(map(re.escape, expected.split("..."))), output, re.DOTALL))
+
+
+def is_listening(address: str) -> bool:
+    host, port = address.split(":")
+    with socket.socket() as probe:
+        return probe.connect_ex((host, int(port))) == 0
 
 
 def is_ready(address: str) -> bool:
@@ -104,12 +115,12 @@ def patched(text: str, diff: str) -> str:
 def follow(page: str, folder: Path, variables: dict[str, str]) -> str:
     commands = 0
     with open_shell(folder, variables) as shell:
-        for block in re.finditer(r"^```(python|diff|console)\n(.*?)^```", page, re.DOTALL | re.MULTILINE):
+        for block in re.finditer(r"^```(python|rust|c|json|diff|console)\n(.*?)^```", page, re.DOTALL | re.MULTILINE):
             if block[1] != "console":
-                appends, name = re.findall(r"(Append this to )?`([\w/]+\.py)`", page[: block.start()])[-1]
+                appends, name = re.findall(r"(Append this to )?`([\w/]+\.(?:py|rs|c|json))`", page[: block.start()])[-1]
                 file = folder / name
                 start = file.read_text() if appends else ""
-                file.write_text(start + block[2] if block[1] == "python" else patched(file.read_text(), block[2]))
+                file.write_text(patched(file.read_text(), block[2]) if block[1] == "diff" else start + block[2])
                 continue
             for part in re.split(r"^\$ ", block[2], flags=re.MULTILINE)[1:]:
                 command, _, expected = part.partition("\n")
@@ -117,6 +128,11 @@ def follow(page: str, folder: Path, variables: dict[str, str]) -> str:
                 commands += 1
     assert commands, "the page has no commands"
     return f"{commands} commands"
+
+
+def section(page: str, heading: str) -> str:
+    """The text from a heading to the next one, of any level."""
+    return re.split(r"^##+ ", page.split(f"\n{heading}\n")[1], flags=re.MULTILINE)[0]
 
 
 def check_tutorial(folder: Path) -> str:
@@ -133,9 +149,9 @@ def check_tables(folder: Path) -> str:
 
 
 def check_readme(folder: Path) -> str:
-    """Follows the README in an empty home folder, without componentize-py, and then runs the project's tests."""
+    """Follows the README's bank in an empty home folder, without componentize-py, and then runs the bank's tests."""
     client, http = (f"127.0.0.1:{port}" for port in free_ports(2))
-    page = (PROJECT / "README.md").read_text().replace("localhost:7072", http)
+    page = section((PROJECT / "README.md").read_text(), "### With a library").replace("localhost:7072", http)
     page = page.replace("module dev bank", f"module dev bank --client {client} --http {http}")
     home = folder / "readme"
     path = [each for each in [str(PATH[0]), *os.get_exec_path()] if not shutil.which("componentize-py", path=each)]
