@@ -221,11 +221,10 @@ groups:
 
       - alert: StatehouseSaveFailed
         expr: max by (job, machine) (statehouse_machine_save_failed) > 0
-        for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The resident machine {{ $labels.machine }} cannot save its state, so its log grows."
-          description: The node's log has the reason.
+          summary: "The resident machine {{ $labels.machine }} cannot save or restore its state."
+          description: Run `statehouse doctor`, and upgrade to a corrected module.
 
       # The gauge stays at 1 until the machine's next upgrade, rollback or confirmation.
       - alert: StatehouseGuardFired

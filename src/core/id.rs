@@ -189,6 +189,9 @@ impl ClusterVersion {
     /// From this one on, keys, history and kept states age by elapsed time, whatever the clocks show.
     #[doc(hidden)]
     pub const ELAPSED_TIME: ClusterVersion = ClusterVersion(11);
+    /// From this one on, a corrected module can stand in for one that cannot save or restore its state.
+    #[doc(hidden)]
+    pub const STAND_INS: ClusterVersion = ClusterVersion(11);
     /// The newest one that this build supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::CHECKED_COPIES;
 

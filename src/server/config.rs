@@ -188,7 +188,7 @@ section! {
         flush_bytes: u64 = 32 << 20, 1 << 20, 16 << 30;
         /// How often state is flushed if anything was written.
         flush_interval_ms: u64 = 60_000, 100, 86_400_000;
-        /// Log entries between two snapshots of a resident machine.
+        /// Log entries after which a resident machine is saved. Large or costly commands make that sooner.
         resident_snapshot_entries: u64 = 10_000, 10, 100_000_000;
         /// Maximum number of log entries kept for lagging replicas. Replicas further behind receive a
         /// snapshot.

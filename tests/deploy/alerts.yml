@@ -348,8 +348,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: statehouse, machine: orders}
             exp_annotations:
-              summary: The resident machine orders cannot save its state, so its log grows.
-              description: The node's log has the reason.
+              summary: The resident machine orders cannot save or restore its state.
+              description: Run `statehouse doctor`, and upgrade to a corrected module.
 
   # Two replicas report the guard of orders, which an operator confirms after five minutes.
   - interval: 1m

@@ -227,7 +227,7 @@ impl Explanation {
                     Some(VersionAct::BeginBuild(_) | VersionAct::Build(_) | VersionAct::AbandonBuild(_)) => {
                         "build indexes"
                     }
-                    Some(VersionAct::Upgrade(_)) => "upgrade",
+                    Some(VersionAct::Upgrade(_) | VersionAct::Replace(_)) => "upgrade",
                     _ => "rollback",
                 },
                 None => "unknown",

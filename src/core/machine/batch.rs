@@ -11,6 +11,7 @@ use super::outcome::HostCode;
 use super::prefixes;
 use super::principal::{self, Principal};
 use super::quota::Quota;
+use super::resident::Replacement;
 use super::settings::Settings;
 use super::versions::{Rollback, VersionAct, VersionStep};
 use super::{table_editor, table_edits};
@@ -190,6 +191,7 @@ impl Handling {
             VersionAct::CrashedQueries(_) => since(ClusterVersion::GUARDED_QUERIES),
             VersionAct::StepClock(_) => alone(ClusterVersion::AGREED_TIME),
             VersionAct::Gap(_) => alone(ClusterVersion::ELAPSED_TIME),
+            VersionAct::Replace(_) => alone(ClusterVersion::STAND_INS),
             VersionAct::Erase(_) => since(ClusterVersion::ERASURE),
         }
     }
@@ -379,6 +381,15 @@ impl Batch {
         }
     }
 
+    /// Its parameters if the batch replaces a faulty module.
+    #[doc(hidden)]
+    pub fn replacement(&self) -> Option<&Replacement> {
+        match self.operations.as_slice() {
+            [operation] => operation.replacement(),
+            _ => None,
+        }
+    }
+
     /// The component that applies the batch to a machine at `applied_state`. `None` if the machine was not
     /// created, and this batch does not create it.
     pub fn component(&self, applied_state: &AppliedState) -> Option<Digest> {
@@ -451,9 +462,21 @@ impl Operation {
     /// The module to which it switches the machine.
     #[doc(hidden)]
     pub fn next_module(&self) -> Option<Digest> {
-        match self.upgrade() {
-            Some(upgrade) => upgrade.module(),
-            None => self.rollback()?.module(),
+        match (self.upgrade(), self.replacement()) {
+            (Some(upgrade), _) => upgrade.module(),
+            (_, Some(replacement)) => replacement.module(),
+            _ => self.rollback()?.module(),
+        }
+    }
+
+    /// Its parameters if it replaces a faulty module.
+    #[doc(hidden)]
+    pub fn replacement(&self) -> Option<&Replacement> {
+        match &self.act {
+            Some(Act::Version(VersionStep { step: Some(VersionAct::Replace(replacement)) })) => {
+                Some(replacement)
+            }
+            _ => None,
         }
     }
 
@@ -492,7 +515,9 @@ impl Operation {
     /// Whether it is applied while the machine's state is rolled back.
     pub(super) fn runs_during_rollback(&self) -> bool {
         match &self.act {
-            Some(Act::Version(version)) => version.step == Some(VersionAct::Continue(())),
+            Some(Act::Version(version)) => {
+                matches!(version.step, Some(VersionAct::Continue(()) | VersionAct::Replace(_)))
+            }
             act => matches!(act, Some(Act::Verdict(_) | Act::Beacon(_))),
         }
     }

@@ -70,6 +70,7 @@ prefixes! { IN_HEAD:
     APPLIED_STATE = b"head";
     STATE_SIZE = b"size";
     FAILED_INPUT = b"settled/";
+    STAND_IN = b"stand-in/";
     REPLACING = b"replacing";
     HALTED = b"halted";
     HOLES = b"holes";

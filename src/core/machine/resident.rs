@@ -10,8 +10,17 @@
 //! as an input. If it refuses, a fresh instance of the present component restores the same bytes. So all
 //! replicas continue with an instance that was created at this index. A rollback does the same without the
 //! input, or restores the bytes that were saved for the upgrade.
+//!
+//! # Layout
+//! - `replay`: rebuilds an instance, and lets it follow the log; `reader`: the instance for queries
+//! - `proof`: tests whether a snapshot can be restored; `upgrade`: hands a state to another component
+//! - `stand_ins`: lets a corrected module run in place of one that cannot save or restore
 
+mod proof;
+mod reader;
+mod replay;
 mod sink;
+pub mod stand_ins;
 mod upgrade;
 
 use std::collections::BTreeMap;
@@ -20,19 +29,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub use self::proof::{Probes, RoundTrip};
+pub use self::reader::Reader;
+pub use self::replay::Replayed;
 pub use self::sink::Sink;
+pub use self::stand_ins::Replacement;
+use self::stand_ins::StandIns;
 use super::apply::{self, Applied, BatchError, Note};
 use super::batch::{AppliedState, Batch, Operation};
-use super::guest::{Components, Ending, Instance, Nobody, QueryView, Unready};
+use super::guest::{Components, Ending, Instance, Nobody, Unready};
 use super::outcome::{HostCode, Outcome, OutcomeAt};
 use super::versions::memory;
 use super::view::{MemoryView, Table, View};
 use crate::error::Fault;
 use crate::id::{Digest, Index};
-use crate::machine::call::{CallState, LogLine};
 use crate::machine::failed_inputs::FailedInputs;
 use crate::machine::plan::{Overrun, Plans};
-use crate::machine::verdicts::REPLAY_BUDGET_FACTOR;
 
 /// A snapshot of a resident machine.
 pub struct Saved {
@@ -56,6 +68,25 @@ pub trait History {
     /// The failed inputs of the batches after `after`: [`settled::read`](super::failed_inputs::read) of the
     /// machine's rows.
     fn settled(&self, after: Index) -> Result<BTreeMap<Index, FailedInputs>, Fault>;
+
+    /// The first of the [`batches`](Self::batches), and the last entry that was read for them. A replay
+    /// holds one page in memory at a time.
+    #[doc(hidden)]
+    fn page(&self, after: Index, up_to: Index) -> Result<(Vec<(Index, Batch)>, Index), Fault> {
+        Ok((self.batches(after, up_to)?, up_to))
+    }
+
+    /// The committed replacements that no snapshot covers, also those that are not applied yet.
+    #[doc(hidden)]
+    fn stand_ins(&self) -> Result<BTreeMap<Index, Replacement>, Fault> {
+        Ok(BTreeMap::new())
+    }
+
+    /// Takes an instance that has followed the log, and spares a rebuild most of its replay.
+    #[doc(hidden)]
+    fn take_standby(&self) -> Option<Replayed> {
+        None
+    }
 }
 
 /// Why a machine cannot apply its next batch.
@@ -147,6 +178,10 @@ struct BudgetFactors {
     stack: u32,
 }
 
+impl BudgetFactors {
+    const USUAL: BudgetFactors = BudgetFactors { fuel: 1, stack: 1 };
+}
+
 /// An instance, its applied state, and the host's rows that calls can read at that index.
 pub type Rebuilt = (Box<dyn Instance>, AppliedState, MemoryView);
 
@@ -156,25 +191,36 @@ pub struct Resident {
     instance: Option<Box<dyn Instance>>,
     /// What is known of batches that are not applied yet.
     plans: Plans,
+    stand_ins: StandIns,
+    /// The index of a snapshot whose unread bytes were found to be harmless.
+    has_trailer: Option<Index>,
 }
 
 impl Resident {
     /// A machine whose instance is created when first needed.
     pub fn new(components: Box<dyn Components>) -> Resident {
-        Resident { components, instance: None, plans: Plans::default() }
+        Resident {
+            components,
+            instance: None,
+            plans: Plans::default(),
+            stand_ins: StandIns::default(),
+            has_trailer: None,
+        }
     }
 
     /// Drops the instance after a snapshot replaced the machine's state. The next batch rebuilds it.
     pub fn forget(&mut self) {
         self.instance = None;
         self.plans.clear();
+        self.stand_ins = StandIns::default();
+        self.has_trailer = None;
     }
 
     /// Like [`forget`](Self::forget), but rebuilds the instance at once.
     #[doc(hidden)]
     pub fn reload(&mut self, applied_state: &AppliedState, history: &dyn History) -> Result<(), Halt> {
         self.forget();
-        self.instance = Some(self.rebuild_as(applied_state, history, 1)?.0);
+        self.instance = Some(self.rebuild_as(applied_state, history, 1)?.instance);
         Ok(())
     }
 
@@ -203,11 +249,17 @@ impl Resident {
         history: &dyn History,
     ) -> Result<Applied, Halt> {
         let mut died = Vec::new();
+        if self.stand_ins.note(index, batch) {
+            self.instance = None;
+        }
         loop {
             let plan = self.plans.of(index);
             let (mut instance, stack) = match self.instance.take() {
                 Some(instance) => (instance, 1),
-                None => self.rebuild_as(applied_state, history, plan.budget_factor)?,
+                None => {
+                    let rebuilt = self.rebuild_as(applied_state, history, plan.budget_factor)?;
+                    (rebuilt.instance, rebuilt.stack)
+                }
             };
             let budget = BudgetFactors { fuel: plan.budget_factor, stack };
             instance.scale_budget(budget.fuel);
@@ -250,20 +302,22 @@ impl Resident {
         };
         let (mut state, mut former) = (Bytes::new(), None);
         match (applied_state.module, batch.upgrade()) {
+            // The instance is one of the corrected module already.
+            (Some(_), _) if batch.replacement().is_some() => {}
             (Some(present), Some(next)) if is_due && !settled.contains_key(&0) => {
                 state = match rollback.is_some_and(|rollback| rollback.with_state) {
                     true => memory::read(&*view)?,
                     false => upgrade::save(instance.as_mut(), view.clone(), agreed)?,
                 };
                 drop(instance);
-                instance = self.made(next, budget)?;
+                instance = self.made(next, index, budget)?;
                 upgrade::restore(instance.as_mut(), &state, view.clone(), agreed)?;
                 former = Some(present);
             }
             // The machine does not exist yet: this batch may create its first instance.
             (None, _) => {
                 instance = match batch.component(applied_state) {
-                    Some(module) => self.made(module, budget)?,
+                    Some(module) => self.made(module, index, budget)?,
                     None => Box::new(Nobody),
                 };
             }
@@ -276,115 +330,23 @@ impl Resident {
         if let Some(former) = former
             && !matches!(applied.outcomes[..], [OutcomeAt { outcome: Outcome::Ok(_), .. }])
         {
-            instance = self.made(former, budget)?;
+            instance = self.made(former, index, budget)?;
             upgrade::go_back(instance.as_mut(), &state, view)?;
         }
         Ok((applied, instance))
     }
 
-    /// A fresh instance of a component.
-    fn made(&mut self, module: Digest, budget: BudgetFactors) -> Result<Box<dyn Instance>, Halt> {
+    /// A fresh instance of a component, or of its stand-in, for the entries after `index`.
+    fn made(
+        &mut self,
+        module: Digest,
+        index: Index,
+        budget: BudgetFactors,
+    ) -> Result<Box<dyn Instance>, Halt> {
+        let module = self.stand_ins.resolve(module, index);
         let mut instance = self.components.component(module)?.instance_with(budget.stack)?;
         instance.scale_budget(budget.fuel);
         Ok(instance)
-    }
-
-    /// Rebuilds the instance at the machine's index with at least `stack` times the usual stack, and checks
-    /// that the hash is the same. Also returns how much stack it has.
-    fn rebuild_as(
-        &mut self,
-        applied_state: &AppliedState,
-        history: &dyn History,
-        stack: u32,
-    ) -> Result<(Box<dyn Instance>, u32), Halt> {
-        let ((instance, rebuilt, _), stack) = self.rebuild_with(history, applied_state.index, stack)?;
-        if rebuilt.hash != applied_state.hash {
-            return Err(Halt::CannotRestore(format!(
-                "replaying its log up to index {} gives the hash {}, but the machine has {}: its guest does \
-                 not compute the same from the same inputs",
-                applied_state.index, rebuilt.hash, applied_state.hash
-            )));
-        }
-        Ok((instance, stack))
-    }
-
-    /// Rebuilds an instance at `up_to`, with the host's rows at that index.
-    pub fn rebuild(&mut self, history: &dyn History, up_to: Index) -> Result<Rebuilt, Halt> {
-        self.rebuild_with(history, up_to, 1).map(|(rebuilt, _)| rebuilt)
-    }
-
-    /// Rebuilds an instance with `stack` times the usual stack, or with more if an input of the log needs it.
-    ///
-    /// Such an instance stays in use until the machine is rebuilt from a later snapshot. Until then, it
-    /// completes inputs for which the usual stack is too small, without a decision in the log.
-    fn rebuild_with(
-        &mut self,
-        history: &dyn History,
-        up_to: Index,
-        stack: u32,
-    ) -> Result<(Rebuilt, u32), Halt> {
-        match self.rebuild_in(history, up_to, stack)? {
-            Some(rebuilt) => Ok((rebuilt, stack)),
-            None if stack < REPLAY_BUDGET_FACTOR => self.rebuild_with(history, up_to, REPLAY_BUDGET_FACTOR),
-            None => Err(Halt::CannotRestore(
-                "an input of its log overflows even the largest stack on this node".into(),
-            )),
-        }
-    }
-
-    /// Returns `None` if an input that once completed, or whose outcome is known, needs a larger stack.
-    fn rebuild_in(
-        &mut self,
-        history: &dyn History,
-        up_to: Index,
-        stack: u32,
-    ) -> Result<Option<Rebuilt>, Halt> {
-        let budget = BudgetFactors { fuel: REPLAY_BUDGET_FACTOR, stack };
-        let (mut instance, mut applied_state, mut rows) = self.restore(history, budget)?;
-        for (index, batch, settled) in replay(history, applied_state.index, up_to)? {
-            let view = Arc::new(std::mem::take(&mut rows));
-            let at = InstanceAt { instance, applied_state: &applied_state, budget };
-            let applied = match self.step(at, index, &batch, view.clone(), &settled) {
-                Ok((applied, next)) => {
-                    instance = next;
-                    applied
-                }
-                Err(BatchFailure::Halt(halt)) => return Err(halt),
-                Err(BatchFailure::Overran { overrun: Overrun { code: HostCode::Trapped, .. }, .. }) => {
-                    return Ok(None);
-                }
-                Err(
-                    BatchFailure::Died { offset, why, .. }
-                    | BatchFailure::Overran { offset, overrun: Overrun { why, .. } },
-                ) => {
-                    let problem = "which succeeded when it was first applied, failed in a replay";
-                    let why = format!("input {offset} of batch {index}, {problem}: {why}");
-                    return Err(Halt::CannotRestore(why));
-                }
-            };
-            rows = alone(view)?;
-            applied_state = applied.head;
-            keep_host_rows(&mut rows, applied);
-        }
-        instance.scale_budget(1);
-        Ok(Some((instance, applied_state, rows)))
-    }
-
-    /// Restores the last snapshot in an instance with this budget. A slower node must be able to restore what
-    /// another one restored in time.
-    fn restore(&mut self, history: &dyn History, budget: BudgetFactors) -> Result<Rebuilt, Halt> {
-        let Some(Saved { head: applied_state, rows, state }) = history.saved()? else {
-            return Ok((Box::new(Nobody), AppliedState::default(), MemoryView::default()));
-        };
-        let mut instance = match applied_state.module {
-            Some(module) => self.made(module, budget)?,
-            None => Box::new(Nobody),
-        };
-        let view = Arc::new(rows);
-        let (call_state, ending) = instance.restore(CallState::for_restore(view.clone(), state));
-        drop(call_state);
-        check_transfer(ending, Halt::CannotRestore)?;
-        Ok((instance, applied_state, alone(view)?))
     }
 }
 
@@ -401,188 +363,6 @@ fn check_transfer(ending: Ending, failure: fn(String) -> Halt) -> Result<(), Hal
 /// Takes back the rows that a call had a view of.
 fn alone(view: Arc<MemoryView>) -> Result<MemoryView, Fault> {
     Arc::into_inner(view).ok_or_else(|| Fault::new("internal error: a guest kept its view after a call"))
-}
-
-/// The batches after `after` with their failed inputs.
-fn replay(
-    history: &dyn History,
-    after: Index,
-    up_to: Index,
-) -> Result<impl Iterator<Item = (Index, Batch, FailedInputs)>, Fault> {
-    let batches = history.batches(after, up_to)?;
-    let mut settled = history.settled(after)?;
-    Ok(batches.into_iter().map(move |(index, batch)| {
-        let settled = settled.remove(&index).unwrap_or_default();
-        (index, batch, settled)
-    }))
-}
-
-/// A second instance for queries and saves, which gets the same inputs as the one that applies batches.
-/// Queries and saves can change an instance's memory and its use of fuel, and are not replicated.
-pub struct Reader {
-    resident: Resident,
-    at: Option<ReaderAt>,
-    /// The lines that the last query printed.
-    log_lines: Vec<LogLine>,
-    was_user_asked: bool,
-}
-
-/// A reader's instance with its applied state.
-struct ReaderAt {
-    instance: Box<dyn Instance>,
-    applied_state: AppliedState,
-    rows: MemoryView,
-    /// Whether a query or save ran in it, which may have changed its memory.
-    touched: bool,
-}
-
-impl Reader {
-    /// A reader whose instance is created when first needed.
-    pub fn new(components: Box<dyn Components>) -> Reader {
-        Reader { resident: Resident::new(components), at: None, log_lines: Vec::new(), was_user_asked: false }
-    }
-
-    /// Whether the last query asked for its user, roles or claims.
-    #[doc(hidden)]
-    pub fn was_user_asked(&self) -> bool {
-        self.was_user_asked
-    }
-
-    /// Takes the lines that the last query printed.
-    #[doc(hidden)]
-    pub fn take_log_lines(&mut self) -> Vec<LogLine> {
-        std::mem::take(&mut self.log_lines)
-    }
-
-    /// Drops the instance after a snapshot replaced the machine's state, which may have another history.
-    pub fn forget(&mut self) {
-        self.at = None;
-    }
-
-    /// Answers a query from the state after `up_to`. `time_ms` is the present time for the guest.
-    pub fn query(
-        &mut self,
-        history: &dyn History,
-        up_to: Index,
-        time_ms: u64,
-        request: &[u8],
-    ) -> Result<(AppliedState, Ending), Halt> {
-        self.query_for(history, up_to, time_ms, ("", request))
-    }
-
-    /// Answers a query of a user; the name is empty if there is none. A query that fails in an instance that
-    /// answered others before is retried in a fresh one: they may have used up its memory.
-    pub fn query_for(
-        &mut self,
-        history: &dyn History,
-        up_to: Index,
-        time_ms: u64,
-        request: (&str, &[u8]),
-    ) -> Result<(AppliedState, Ending), Halt> {
-        let at = self.catch_up(history, up_to)?;
-        let was_touched = at.touched;
-        let (mut applied_state, mut ending, was_full) = self.query_in(at, time_ms, request);
-        if was_touched && (was_full || matches!(ending, Ending::Trapped(_))) {
-            self.at = None;
-            let fresh = self.catch_up(history, up_to)?;
-            (applied_state, ending, _) = self.query_in(fresh, time_ms, request);
-        }
-        Ok((applied_state, ending))
-    }
-
-    /// Runs one query in this instance. Also returns whether one of its memories or tables was full.
-    fn query_in(
-        &mut self,
-        mut at: ReaderAt,
-        time_ms: u64,
-        (user, request): (&str, &[u8]),
-    ) -> (AppliedState, Ending, bool) {
-        let seen = QueryView {
-            index: at.applied_state.index.0,
-            time: time_ms.max(at.applied_state.time.0),
-            revision: at.applied_state.revision.0,
-        };
-        let view = Arc::new(std::mem::take(&mut at.rows));
-        let call_state = CallState::for_query(view.clone(), seen, &at.applied_state).with_user(user);
-        let (mut call_state, ending) = at.instance.query(call_state, seen, request);
-        self.log_lines = call_state.take_log_lines();
-        self.was_user_asked = call_state.was_user_asked();
-        drop(call_state);
-        let (applied_state, was_full) = (at.applied_state, at.instance.was_full());
-        if matches!(ending, Ending::Answer(_) | Ending::Refused(_))
-            && !was_full
-            && let Some(rows) = Arc::into_inner(view)
-        {
-            self.at = Some(ReaderAt { rows, touched: true, ..at });
-        }
-        (applied_state, ending, was_full)
-    }
-
-    /// Has the guest save its state as of `up_to` to a sink, which `sink_of` creates from the applied state
-    /// and the host's rows. Replicas restore this state, so it must come from an instance that has run inputs
-    /// and nothing else.
-    pub fn save(
-        &mut self,
-        history: &dyn History,
-        up_to: Index,
-        sink_of: impl FnOnce(&AppliedState, &MemoryView) -> Result<Box<dyn std::io::Write + Send>, Fault>,
-    ) -> Result<AppliedState, Halt> {
-        self.at = self.at.take().filter(|at| !at.touched);
-        let mut at = self.catch_up(history, up_to)?;
-        let sink = sink_of(&at.applied_state, &at.rows)?;
-        let view = Arc::new(std::mem::take(&mut at.rows));
-        let (mut call_state, ending) = at.instance.save(CallState::for_save(view.clone(), sink));
-        call_state.finish_save()?;
-        drop(call_state);
-        let applied_state = at.applied_state;
-        check_transfer(ending, Halt::CannotSave)?;
-        if let Some(rows) = Arc::into_inner(view) {
-            self.at = Some(ReaderAt { rows, touched: true, ..at });
-        }
-        Ok(applied_state)
-    }
-
-    /// Brings the instance to `up_to`. Rebuilds it if it died, is past that index, or is behind the start of
-    /// the log.
-    fn catch_up(&mut self, history: &dyn History, up_to: Index) -> Result<ReaderAt, Halt> {
-        if let Some(at) = self.at.take().filter(|at| at.applied_state.index <= up_to)
-            && let Some(at) = self.feed(at, history, up_to)?
-        {
-            return Ok(at);
-        }
-        let (instance, applied_state, rows) = self.resident.rebuild(history, up_to)?;
-        Ok(ReaderAt { instance, applied_state, rows, touched: false })
-    }
-
-    /// Replays the log up to `up_to` in the instance. `None` if the instance died, or if the log no longer
-    /// reaches back to its index.
-    fn feed(
-        &mut self,
-        mut at: ReaderAt,
-        history: &dyn History,
-        up_to: Index,
-    ) -> Result<Option<ReaderAt>, Halt> {
-        let Ok(batches) = replay(history, at.applied_state.index, up_to) else { return Ok(None) };
-        for (index, batch, settled) in batches {
-            let view = Arc::new(std::mem::take(&mut at.rows));
-            let standing = InstanceAt {
-                instance: at.instance,
-                applied_state: &at.applied_state,
-                budget: BudgetFactors { fuel: 1, stack: 1 },
-            };
-            let (applied, instance) =
-                match self.resident.step(standing, index, &batch, view.clone(), &settled) {
-                    Ok(stepped) => stepped,
-                    Err(BatchFailure::Halt(lacks @ Halt::Lacks(_))) => return Err(lacks),
-                    Err(_) => return Ok(None),
-                };
-            let Some(mut rows) = Arc::into_inner(view) else { return Ok(None) };
-            let applied_state = applied.head;
-            keep_host_rows(&mut rows, applied);
-            at = ReaderAt { instance, applied_state, rows, touched: at.touched };
-        }
-        Ok(Some(at))
-    }
 }
 
 /// Keeps the written rows that later batches can read: leases and idempotency keys. Events are on disk

@@ -40,6 +40,11 @@ impl NewFile {
         self.bytes
     }
 
+    /// Its temporary name.
+    pub fn path(&self) -> &Path {
+        &self.temporary
+    }
+
     /// Returns the parts of the file that should be written to the disk now, if there are any, with a handle
     /// of the file. The caller does that where it may block.
     pub fn due_parts(&mut self) -> io::Result<Option<(File, DueParts)>> {

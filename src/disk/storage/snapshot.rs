@@ -28,7 +28,7 @@ use prost::Message;
 pub use self::install::install;
 pub use self::read::{GuestSource, SnapshotReader};
 pub use self::staged::Staging;
-pub use self::write::{GuestSink, SnapshotWriter};
+pub use self::write::{GuestSink, SealedSnapshot, SnapshotWriter};
 use super::atomic_file::{io_fault, make_directory, remove_leftovers, sync_directory};
 use super::gradual_delete;
 use super::log::MembershipRow;

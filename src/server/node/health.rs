@@ -34,6 +34,7 @@ use super::replica::Replica;
 use super::replica::context::NodeContext;
 use super::replica::machine::{Machine, NotOpen};
 use super::replica::registry::Registry;
+use super::replica::snapshot_findings::way_out;
 use crate::error::Error;
 use crate::id::NodeId;
 use crate::messages::HealthCheck;
@@ -189,6 +190,15 @@ impl Health {
     }
 
     fn halted_machines(&self) -> Option<Problem> {
+        let unrestorable = self.machines_where(|it| it.replica().is_some_and(|own| own.is_unrestorable()));
+        if let Some(first) = unrestorable.first() {
+            let remedy = way_out(first);
+            return Some(Problem::Failure(format!(
+                "the replicas of {} are halted, because the module cannot rebuild their state: {remedy}. \
+                 Only if another replica still serves, `statehouse machine reseed` may help too",
+                listed(unrestorable)?
+            )));
+        }
         let names = listed(self.machines_where(|machine| match &machine.open {
             // The tie has its own advice.
             Ok(open) if self.context.disputes.tie(open.replica.group).is_some() => false,

@@ -36,7 +36,7 @@ use super::replica::workers::fairness::Fairness;
 use super::replica::workers::{Pool, Workers};
 use super::threads::Threads;
 use super::upkeep::machine_gc::Removal;
-use super::upkeep::{checkpoint, disk_space, resident_snapshots};
+use super::upkeep::{checkpoint, disk_space, resident_snapshots, standbys};
 use super::work::WorkAccounts;
 use crate::catalog::Catalog;
 use crate::channel;
@@ -173,6 +173,7 @@ fn start_threads(
     let threads = Threads {
         disk_monitor: disk_space::start_monitor(config, context.clone())?,
         reclaimer: disk_space::start_reclaimer(context.clone(), registry.clone())?,
+        standbys: standbys::start(context.clone(), registry.clone())?,
         snapshotter,
         checkpointer,
         raft_thread,

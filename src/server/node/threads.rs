@@ -11,6 +11,7 @@ use crate::storage::log::LogThread;
 /// The threads of a node, in the order in which they are stopped.
 pub struct Threads {
     pub disk_monitor: PeriodicThread,
+    pub standbys: PeriodicThread,
     pub snapshotter: PeriodicThread,
     pub checkpointer: PeriodicThread,
     pub raft_thread: JoinHandle<()>,
@@ -27,6 +28,7 @@ impl Threads {
     /// closes the log. Blocks.
     pub fn stop(self) {
         self.disk_monitor.stop();
+        self.standbys.stop();
         self.snapshotter.stop();
         self.checkpointer.stop();
         self.context.raft_loop.end();

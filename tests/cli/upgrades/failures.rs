@@ -151,6 +151,6 @@ fn failed_snapshots_and_queries_of_a_resident_machine_are_reported() {
     }
     run(&node, "query m any").failed(1, &["trapped"]);
     assert_has(&wait_problem(&node, "query_crashes"), &["a query of m"]);
-    assert_has(&wait_problem(&node, "snapshots"), &["m failed to save its state"]);
+    assert_has(&wait_problem(&node, "snapshots"), &["m gets no new snapshot"]);
     assert_has(&node.page("/metrics").1, &["machine_save_failed{machine=\"m\"} 1\n"]);
 }

@@ -11,6 +11,7 @@ mod rehearse;
 mod remedies;
 mod replay;
 mod rollback;
+mod snapshots;
 pub mod table_rehearsals;
 pub mod variants;
 

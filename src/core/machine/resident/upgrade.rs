@@ -29,7 +29,7 @@ impl Reader {
         let sink = Sink::default();
         self.save(history, up_to, |_, _| Ok(Box::new(sink.clone())))?;
         let rows = self.at.take().map(|at| at.rows).unwrap_or_default();
-        let mut upgraded = self.resident.made(module, BudgetFactors { fuel: 1, stack: 1 })?;
+        let mut upgraded = self.resident.made(module, up_to, BudgetFactors::USUAL)?;
         restore(upgraded.as_mut(), &sink.take(), Arc::new(rows), false).map_err(|broken| match broken {
             BatchFailure::Died { why, .. } | BatchFailure::Overran { overrun: Overrun { why, .. }, .. } => {
                 Halt::CannotRestore(why)

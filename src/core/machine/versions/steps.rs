@@ -20,13 +20,14 @@ use crate::machine::erasure::ErasureStep;
 use crate::machine::lease;
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::random::SeededCreate;
+use crate::machine::resident::Replacement;
 use crate::machine::view::View;
 
 /// An operation that follows an upgrade, or changes how the module runs.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[non_exhaustive]
 pub struct VersionStep {
-    #[prost(oneof = "VersionAct", tags = "1, 2, 3, 4, 5, 6, 12, 13, 14, 15, 16, 17, 18, 19, 20")]
+    #[prost(oneof = "VersionAct", tags = "1, 2, 3, 4, 5, 6, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21")]
     #[doc(hidden)]
     pub step: Option<VersionAct>,
 }
@@ -80,6 +81,10 @@ pub enum VersionAct {
     /// alone in its batch. From cluster version 11 on.
     #[prost(message, tag = "20")]
     Gap(TimeGap),
+    /// Replaces the module of a resident machine with a corrected one, which receives no input. It is always
+    /// alone in its batch. From cluster version 11 on.
+    #[prost(message, tag = "21")]
+    Replace(Box<Replacement>),
 }
 
 /// The parameters of [`VersionAct::Rollback`]. The outcome is `Invalid` if they no longer fit the machine.
@@ -210,12 +215,24 @@ impl BatchRun<'_> {
             Some(VersionAct::Build(step)) => return Ok(self.continue_build(step)?),
             Some(VersionAct::AbandonBuild(id)) => self.safeguards.abandon_build_if(|build| build.id == *id),
             Some(VersionAct::Erase(step)) => return Ok(self.erase(step)?),
+            Some(VersionAct::Replace(replacement)) => return Ok(self.replace(module, replacement)?),
             Some(VersionAct::Seed(seed)) => return Ok(self.set_seed(seed)),
             Some(VersionAct::Isolate(is_on)) => return Ok(self.isolate(*is_on)),
             Some(VersionAct::Rollback(_) | VersionAct::Create(_)) | None => {
                 return Ok(Outcome::Host(HostCode::Invalid));
             }
         }
+        Ok(done())
+    }
+
+    /// Records a corrected module in place of `present`. The caller has rebuilt the instance with it.
+    fn replace(&mut self, present: Digest, replacement: &Replacement) -> Result<Outcome, Fault> {
+        let fits = self.is_alone && self.is_resident() && replacement.replaces(present);
+        let Some(module) = replacement.module().filter(|_| fits) else {
+            return Ok(Outcome::Host(HostCode::Invalid));
+        };
+        self.record_change(Cause::Upgrade, &module.0, present)?;
+        self.module = Some(module);
         Ok(done())
     }
 

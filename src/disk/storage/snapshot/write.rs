@@ -8,9 +8,9 @@ use parking_lot::Mutex;
 
 use super::{
     BLOCK_BYTES, COMPRESSION_LEVEL, COMPRESSION_LEVEL_MIN, Header, MAGIC, ROW_PART_BYTES_MAX, SAMPLE_BYTES,
-    Section,
+    Section, SnapshotReader,
 };
-use crate::error::Fault;
+use crate::error::{Error, Fault};
 use crate::machine::view::Table;
 use crate::storage::atomic_file::{NewFile, io_fault};
 
@@ -18,6 +18,12 @@ use crate::storage::atomic_file::{NewFile, io_fault};
 pub struct SnapshotWriter {
     name: PathBuf,
     blocks: Arc<Mutex<Option<Blocks>>>,
+}
+
+/// A whole snapshot that has not taken effect. Dropping it removes the file.
+pub struct SealedSnapshot {
+    name: PathBuf,
+    file: NewFile,
 }
 
 /// Receives the state that a resident guest writes. Must not be used after the snapshot is finished.
@@ -70,9 +76,27 @@ impl SnapshotWriter {
 
     /// Makes the snapshot durable under its name.
     pub fn finish(self) -> Result<(), Fault> {
+        self.seal()?.adopt()
+    }
+
+    /// Ends the file, so that it can be read before it takes effect.
+    #[doc(hidden)]
+    pub fn seal(self) -> Result<SealedSnapshot, Fault> {
         let blocks = self.blocks.lock().take();
-        let kept = blocks.ok_or_else(failed_before).and_then(|blocks| blocks.end()?.persist(&self.name));
-        kept.map_err(|e| io_fault("writing the snapshot", &self.name, &e))
+        let file = blocks.ok_or_else(failed_before).and_then(Blocks::end);
+        let file = file.map_err(|e| io_fault("writing the snapshot", &self.name, &e))?;
+        Ok(SealedSnapshot { name: self.name, file })
+    }
+}
+
+impl SealedSnapshot {
+    pub fn read(&self) -> Result<SnapshotReader, Error> {
+        SnapshotReader::open(self.file.path())
+    }
+
+    /// Makes the snapshot durable under its name.
+    pub fn adopt(self) -> Result<(), Fault> {
+        self.file.persist(&self.name).map_err(|e| io_fault("writing the snapshot", &self.name, &e))
     }
 }
 

@@ -149,7 +149,8 @@ impl NodeParts {
     /// Proposes an operation that another node has forwarded.
     async fn propose_for_other(&self, propose: Propose) -> Result<RpcResult, Error> {
         let (group, operation) = (GroupId(propose.group), propose.operation);
-        if self.base.registry.replica_of(group).is_some_and(|replica| replica.halted().is_some()) {
+        let is_halted = self.base.registry.replica_of(group).is_some_and(|it| it.halted().is_some());
+        if is_halted && operation.replacement().is_none() {
             return Err(Error::NotLeader { leader: None });
         }
         let is_of_stranger = Principal::of(&operation.user).is_stranger();

@@ -2,7 +2,7 @@
 //! queries that crash, and snapshots that fail.
 //!
 //! The leader reports the problems that are in a machine's state. Each replica reports its own queries and
-//! snapshots. No text quotes a key or a guest's message, which the reader may have no right to see.
+//! snapshots. No text quotes a key or a guest's message if the reader may have no right to see it.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,7 @@ use crate::machine::versions::{GuardAlarm, History, Safeguards, progress_row};
 use crate::messages::HealthCheck;
 use crate::node::replica::machine::OpenMachine;
 use crate::node::replica::query_crashes::QueryFailure;
+use crate::node::replica::snapshot_findings::{Finding, brief, way_out};
 use crate::node::tables::unconverted_rows;
 
 /// An older crash of a query is not reported.
@@ -29,7 +30,7 @@ impl Health {
             let of_replica = [
                 self.crashed_query(name, open, QueryFailure::Trapped),
                 self.crashed_query(name, open, QueryFailure::Exhausted),
-                failed_save(name, open),
+                self.snapshot_problem(name, open),
             ];
             let of_state = self.state_problems(name, open).unwrap_or_default();
             for check in of_replica.into_iter().chain(of_state).flatten() {
@@ -42,6 +43,34 @@ impl Health {
             check
         };
         found.into_values().map(merge).collect()
+    }
+
+    fn snapshot_problem(&self, name: &str, open: &OpenMachine) -> Option<HealthCheck> {
+        let finding = open.replica.snapshot_findings.about(open.replica.read_state().applied.module?)?;
+        let remedy = way_out(name);
+        let (check, summary, reason) = match &finding {
+            Finding::Oddity(warning) => {
+                let problem = format!(
+                    "the snapshots of {name} count, but {warning}: see with `statehouse module check` \
+                     whether its module keeps the whole state"
+                );
+                return Some(HealthCheck { name: "snapshot_bytes".into(), problem, fails: false });
+            }
+            Finding::Failure(why) if open.replica.snapshot_findings.is_log_too_long() => {
+                ("snapshots", "gets no new snapshot, and refuses commands because its log is too long", why)
+            }
+            Finding::Failure(why) => ("snapshots", "gets no new snapshot, so its log grows", why),
+            Finding::Unrestorable(why) => ("unrestorable", "cannot be rebuilt from its snapshot", why),
+        };
+        let reason = match self.catalog.load().rules.settings.enabled {
+            true => format!("`statehouse machine logs {name}` has the reason"),
+            false => format!("The reason: {}", brief(reason)),
+        };
+        Some(HealthCheck {
+            name: check.into(),
+            problem: format!("{name} {summary}: {remedy}. {reason}"),
+            fails: true,
+        })
     }
 
     fn crashed_query(&self, name: &str, open: &OpenMachine, failure: QueryFailure) -> Option<HealthCheck> {
@@ -154,16 +183,5 @@ fn unconverted(name: &str, rows: u32) -> Option<HealthCheck> {
              query {name} '{{\"$migrations\":{{}}}}'`, and upgrade to a module that converts them"
         );
         HealthCheck { name: "unconverted_rows".into(), problem, fails: false }
-    })
-}
-
-fn failed_save(name: &str, open: &OpenMachine) -> Option<HealthCheck> {
-    let has_failed = open.replica.usage.lock().has_failed_save;
-    has_failed.then(|| {
-        let problem = format!(
-            "{name} failed to save its state, so its log grows, and backups and upgrades of it may fail: \
-             find the reason in the node's log"
-        );
-        HealthCheck { name: "snapshots".into(), problem, fails: true }
     })
 }

@@ -31,6 +31,8 @@ pub struct MachineUsage {
     pub query_traps: u64,
     pub query_exhausted: u64,
     pub fuel: u64,
+    /// The bytes of the applied batches.
+    pub batch_bytes: u64,
     pub state_bytes: u64,
     pub watches: u64,
     /// The bytes of the state that is kept from before the last upgrade.
@@ -38,13 +40,14 @@ pub struct MachineUsage {
     pub has_guard_alarm: bool,
     /// The rows that the last migration could not convert.
     pub unconverted_rows: u32,
-    /// Whether a resident guest has failed to write its last snapshot.
+    /// Whether a resident guest has failed to save or to restore its last snapshot.
     pub has_failed_save: bool,
 }
 
 impl MachineUsage {
     /// Counts the clients' commands in an applied batch, and the crashes of its other inputs.
-    pub fn count(&mut self, batch: &Batch, applied: &Applied) {
+    pub fn count(&mut self, batch: &Batch, bytes: usize, applied: &Applied) {
+        self.batch_bytes += bytes as u64;
         for note in &applied.notes {
             if let Note::Unattended(_, _, code) = note {
                 self.unattended_crashes += 1;
@@ -86,7 +89,9 @@ const GAUGES: [Definition; 6] = [
     ("machine_kept_state_bytes", "Bytes kept for a rollback of the last upgrade", |usage| usage.kept_bytes),
     ("machine_guard_alarm", "1 if the guard of an upgrade has fired", |usage| usage.has_guard_alarm.into()),
     ("machine_unconverted_rows", "Rows that the last migration left", |usage| usage.unconverted_rows.into()),
-    ("machine_save_failed", "1 if a resident guest cannot save itself", |usage| usage.has_failed_save.into()),
+    ("machine_save_failed", "1 if a resident guest cannot save or restore itself", |usage| {
+        usage.has_failed_save.into()
+    }),
 ];
 const OUTBOX_GAUGES: [Definition<OutboxStatus>; 8] = [
     ("machine_outbox_timers", "Timers and replies that wait", |outbox| outbox.timers),

@@ -7,6 +7,7 @@
 mod halt;
 mod repair;
 mod speculation;
+mod stand_in;
 #[cfg(test)]
 mod tests;
 
@@ -38,7 +39,7 @@ use crate::machine::outbox;
 use crate::machine::outcome::{Outcome, OutcomeAt};
 use crate::machine::overlay::Write;
 use crate::machine::plan::Plans;
-use crate::machine::resident::{Halt, Resident};
+use crate::machine::resident::{Halt, Resident, stand_ins};
 use crate::machine::stored::Stored;
 use crate::machine::verdicts::{Next, Permission, Verdicts};
 use crate::machine::versions;
@@ -134,6 +135,8 @@ pub struct Applier {
     speculation: Option<Box<Speculation>>,
     /// The inputs of the next entry, as far as they have run.
     inputs: InputRecords,
+    /// The index and the callers of a replacement that was skipped, and is about to end the halt.
+    replacing: Option<Box<(Index, Vec<Option<Waiter>>)>>,
 }
 
 /// Why an entry was not applied.
@@ -147,6 +150,8 @@ enum ApplyError {
     /// This computer failed, perhaps only for now: for example, it had no memory for the guest.
     Fault(Fault),
     Halt(String),
+    /// The module of a resident machine cannot rebuild its instance.
+    Unrestorable(String),
     /// The state hash differs from the leader's.
     Differs(HashMismatch),
 }
@@ -164,9 +169,7 @@ impl From<Halt> for ApplyError {
             Halt::NeedsVerdict { offset } => ApplyError::NeedsVerdict(offset),
             Halt::Lacks(module) => ApplyError::Lacks(module),
             Halt::Unfit(why) => ApplyError::Halt(format!("this node cannot run its component: {why}")),
-            Halt::CannotRestore(why) | Halt::CannotSave(why) => {
-                ApplyError::Halt(format!("its instance cannot be rebuilt: {why}"))
-            }
+            Halt::CannotRestore(why) | Halt::CannotSave(why) => ApplyError::Unrestorable(why),
         }
     }
 }
@@ -198,6 +201,7 @@ impl Applier {
             led_term: None,
             speculation: None,
             inputs: InputRecords::default(),
+            replacing: None,
         }
     }
 
@@ -229,15 +233,17 @@ impl Applier {
     /// Refuses all waiting entries, because the machine was deleted.
     pub fn refuse_stalled(&mut self, replica: &Replica) {
         self.speculation = None;
+        self.refuse_replacing(replica);
         for committed in self.stalled.drain(..) {
             refuse(committed.waiters, &halted_here(&replica.halted().unwrap_or_default()));
         }
         self.verdicts = Verdicts::default();
     }
 
-    /// Deletes the records of failed inputs up to `index`, which a snapshot covers now.
+    /// Deletes the records of failed inputs and of replacements up to `index`, which a snapshot covers now.
     pub fn forget_settled(&self, index: Index, context: &NodeContext) -> Result<(), Fault> {
-        let keys = failed_inputs::keys_up_to(&*self.view, index)?;
+        let mut keys = failed_inputs::keys_up_to(&*self.view, index)?;
+        keys.extend(stand_ins::keys_up_to(&*self.view, index)?);
         if keys.is_empty() {
             return Ok(());
         }
@@ -262,7 +268,9 @@ impl Applier {
         while let Some(committed) = self.stalled.pop_front() {
             if let Some(why) = replica.halted().filter(|_| !(self.is_retrying && replica.awaits_retry())) {
                 self.passed_over = committed.entry.index;
-                refuse(committed.waiters, &halted_here(&why));
+                if let Some(committed) = self.resume_with_stand_in(replica, committed, context) {
+                    refuse(committed.waiters, &halted_here(&why));
+                }
                 continue;
             }
             match self.decide(replica, context).and_then(|()| self.apply(replica, &committed.entry, context))
@@ -292,6 +300,10 @@ impl Applier {
                     self.stop_at(replica, committed, &fault.to_string(), HaltEnd::Retry, context);
                 }
                 Err(ApplyError::Halt(why)) => {
+                    self.stop_at(replica, committed, &why, HaltEnd::Snapshot, context);
+                }
+                Err(ApplyError::Unrestorable(why)) => {
+                    let why = self.note_unrestorable(replica, &why, context);
                     self.stop_at(replica, committed, &why, HaltEnd::Snapshot, context);
                 }
                 Err(ApplyError::Differs(found)) => self.halt_diverged(replica, committed, &found, context),
@@ -409,6 +421,7 @@ impl Applier {
             None => (Batch::read(entry.data.clone())?, None, now_ns),
         };
         self.effect_history.check_next(&self.applied_state, &batch).map_err(ApplyError::Differs)?;
+        self.note_stand_in(entry.index, &batch, context)?;
         let spans = self.spans(entry.index, &batch, context);
         let applied = self.run(entry.index, &batch, speculated, replica, context)?;
         let rows = applied.writes.iter().map(|write| (write.table, &*write.key, write.value.as_deref()));
@@ -443,7 +456,7 @@ impl Applier {
         }
         drop(spans);
         self.send_beacon(replica, context);
-        replica.usage.lock().count(&batch, &applied);
+        replica.usage.lock().count(&batch, entry.data.len(), &applied);
         context.note_written(entry.data.len() as u64);
         context.metrics.batch_applied(batch.operations.len(), context.clock.elapsed_ns() - begun_ns);
         Ok(Some((applied, rows)))
@@ -531,7 +544,7 @@ impl Applier {
         replica: &Replica,
         context: &NodeContext,
     ) -> Result<Applied, ApplyError> {
-        let (view, replay) = (self.view.clone(), ReplaySource::of(context, self.group));
+        let (view, replay) = (self.view.clone(), ReplaySource::with_standby(context, replica));
         let applied = match (&mut self.executor, speculated) {
             (Executor::Stored(stored), Some(result)) => stored.accept(index, result),
             (executor, _) => {

@@ -10,10 +10,11 @@ use tokio::sync::Semaphore;
 
 use super::calls::{CallKind, QueryRun};
 use super::replay_source::ReplaySource;
+use super::snapshot_findings::{Finding, way_out};
+use super::standby::ReplayCost;
 use super::{ReadState, Replica};
 use crate::catalog::MachineRecord;
 use crate::construct;
-use crate::entry::Membership;
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, Digest, Index, LogTime, NodeId, StateHash};
 use crate::limit::{Limit, Permit, Rate};
@@ -22,7 +23,7 @@ use crate::machine::crashes::Crashes;
 use crate::machine::guest::Ending;
 use crate::machine::idempotency;
 use crate::machine::outbox::{self, Kind as EntryKind, Lane};
-use crate::machine::resident::{Halt, Reader, Sink};
+use crate::machine::resident::{Halt, Reader, Resident, Sink};
 use crate::machine::settings::Settings;
 use crate::machine::state_size::StateSize;
 use crate::machine::versions::Safeguards;
@@ -36,7 +37,6 @@ use crate::node::replica::context::NodeContext;
 use crate::node::replica::stored_queries::{RecordedQuery, StoredQueries};
 use crate::node::work::MachineTurns;
 use crate::raft::Role;
-use crate::storage::snapshot::{Header, Kind, SnapshotWriter};
 use crate::tables::{PROGRESS_KEY, index_progress};
 use crate::thread_safe::thread_safe;
 use crate::wasm::{EngineSettings, engine, rules};
@@ -357,10 +357,14 @@ impl Machine {
 pub struct ResidentQueries {
     components: MachineComponents,
     /// The name of the rules that the machine runs under, for its snapshots.
-    rules: String,
+    pub(in crate::node) rules: String,
     reader: Mutex<Reader>,
     /// The index of the last snapshot; 0 without one.
     saved: AtomicU64,
+    /// The index of the snapshot before that one.
+    saved_before: AtomicU64,
+    /// What the replica had applied at its last snapshot.
+    pub(in crate::node) cost_at_save: Mutex<ReplayCost>,
     /// Held while a snapshot is made and takes effect.
     saving: Mutex<()>,
     /// The number of installed snapshots when the reader was last used. After another one, the reader is
@@ -374,13 +378,14 @@ impl ResidentQueries {
     /// Creates the second instance of a machine whose last snapshot is at `saved`.
     pub fn new(components: MachineComponents, saved: Index, rules: String) -> ResidentQueries {
         let reader = Mutex::new(Reader::new(Box::new(components.clone())));
-        let (saved, saving) = (AtomicU64::new(saved.0), Mutex::new(()));
         ResidentQueries {
             components,
             rules,
             reader,
-            saved,
-            saving,
+            saved: AtomicU64::new(saved.0),
+            saved_before: AtomicU64::new(0),
+            cost_at_save: Mutex::default(),
+            saving: Mutex::new(()),
             installs: AtomicU64::new(0),
             idle_since_ms: AtomicU64::new(0),
         }
@@ -389,6 +394,11 @@ impl ResidentQueries {
     /// Creates another instance for a call that may take long, so that queries do not wait for it.
     fn aside(&self) -> Reader {
         Reader::new(Box::new(self.components.clone()))
+    }
+
+    /// Creates an executor without an instance, for a replay that is neither the applier's nor a query's.
+    pub(in crate::node) fn executor(&self) -> Resident {
+        Resident::new(Box::new(self.components.clone()))
     }
 
     /// Tests an upgrade to `module` in separate instances: one saves the state, the other restores it. Blocks
@@ -425,6 +435,11 @@ impl ResidentQueries {
         self.saving.lock()
     }
 
+    /// Whether a save is running, or is kept from starting.
+    pub(in crate::node) fn is_saving(&self) -> bool {
+        self.saving.is_locked()
+    }
+
     /// Locks the reader, and resets it if a snapshot has replaced the machine's state since it was last used.
     fn reader(&self, replica: &Replica) -> MutexGuard<'_, Reader> {
         let mut reader = self.reader.lock();
@@ -433,6 +448,7 @@ impl ResidentQueries {
         if self.installs.swap(installs, Ordering::AcqRel) != installs {
             reader.forget();
         }
+        reader.forget_before(Index(self.saved_before.load(Ordering::Relaxed)));
         reader
     }
 
@@ -457,7 +473,7 @@ impl ResidentQueries {
 
     /// Records that the snapshot at `index` took effect.
     pub fn set_saved(&self, index: Index) {
-        self.saved.store(index.0, Ordering::Release);
+        self.saved_before.store(self.saved.swap(index.0, Ordering::AcqRel), Ordering::Relaxed);
     }
 
     /// Runs a query of a user, whose name is empty if there is none. Blocks.
@@ -467,7 +483,7 @@ impl ResidentQueries {
         context: &NodeContext,
         request: (&str, &[u8]),
     ) -> Result<QueryResponse, Error> {
-        ResidentQueries::query_in(&mut self.reader(replica), replica, context, request, None)
+        self.query_in(&mut self.reader(replica), replica, context, request, None)
     }
 
     /// Runs a live query. Also returns whether it has asked for its user. Blocks.
@@ -478,11 +494,12 @@ impl ResidentQueries {
         query: &RecordedQuery,
     ) -> (LiveOutcome, bool) {
         let (mut reader, request) = (self.reader(replica), (&*query.user, &*query.request));
-        let response = ResidentQueries::query_in(&mut reader, replica, context, request, Some(query));
+        let response = self.query_in(&mut reader, replica, context, request, Some(query));
         (response.map(|response| response.outcome), reader.was_user_asked())
     }
 
     fn query_in(
+        &self,
         reader: &mut Reader,
         replica: &Replica,
         context: &NodeContext,
@@ -499,11 +516,8 @@ impl ResidentQueries {
         };
         let run = QueryRun::begin(live.map_or(CallKind::Query, |_| CallKind::Live), replica, context);
         let mut asked = ask(reader);
-        let is_doubtful = match &asked {
-            Ok((read_state, hash, _)) => *hash != read_state.hash,
-            Err(halt) => matches!(halt, Halt::Fault(_) | Halt::CannotRestore(_)),
-        };
-        if is_doubtful {
+        let mut tried_with = None;
+        while is_doubtful(&asked) && tried_with.replace(self.saved()) != Some(self.saved()) {
             // An input ended differently in an instance that had answered queries, perhaps because it had
             // less memory left. Or a snapshot took effect meanwhile, and the log after the previous one is
             // gone.
@@ -511,50 +525,32 @@ impl ResidentQueries {
             asked = ask(reader);
         }
         let lines = reader.take_log_lines();
+        if let Err(Halt::CannotRestore(why)) = &asked {
+            let finding = Finding::Unrestorable(why.clone());
+            replica.snapshot_findings.note(replica, &replica.read_state().applied, finding, context);
+            let remedy = way_out(replica.calls.machine());
+            return Err(Error::Guest(format!("the machine cannot be restored ({remedy}): {why}")));
+        }
         let (read_state, hash, ending) = asked.map_err(halt_error)?;
         if hash != read_state.hash {
-            return Err(differs("answer queries", read_state.index));
+            return Err(Error::Guest(format!(
+                "the machine cannot answer queries: replaying its log up to index {} gives another state \
+                 than applying it did",
+                read_state.index
+            )));
         }
         if live.is_none_or(|live| live.check_ahead_ms.is_none()) {
             run.end(&read_state, request, lines, &ending);
         }
         answered(&read_state, ending)
     }
+}
 
-    /// Has the guest write its state at `read_state` to a snapshot, which takes effect when the writer is
-    /// finished.
-    pub fn save(
-        &self,
-        replica: &Replica,
-        context: &NodeContext,
-        read_state: &ReadState,
-    ) -> Result<SnapshotWriter, Error> {
-        let group = replica.group;
-        let history = ReplaySource::of(context, group);
-        let mut writer = None;
-        let saved = self.aside().save(&history, read_state.applied.index, |_, rows| {
-            // The membership is added when the snapshot is sent: it may have changed by then.
-            let membership = Membership::default();
-            let (kind, applied_state, term) = (Kind::Resident, read_state.applied, read_state.term);
-            let engine = self.rules.clone();
-            let header = Header { group, kind, head: applied_state, term, membership, engine };
-            let mut begun = context.snapshots.create(&header)?;
-            for (table, key, value) in rows.rows() {
-                begun.put(table, key, value)?;
-            }
-            let sink = begun.guest();
-            writer = Some(begun);
-            Ok(Box::new(sink))
-        });
-        match (saved, writer) {
-            // The file is removed with its writer, and the previous snapshot stays.
-            (Ok(applied_state), _) if applied_state.hash != read_state.applied.hash => {
-                Err(differs("be saved", applied_state.index))
-            }
-            (Ok(_), Some(writer)) => Ok(writer),
-            (Err(halt), _) => Err(halt_error(halt)),
-            (Ok(_), None) => unreachable!("a save that succeeded asked for its sink"),
-        }
+/// Whether the second instance may have failed only because of its past, or of a new snapshot.
+fn is_doubtful(asked: &Result<(AppliedState, StateHash, Ending), Halt>) -> bool {
+    match asked {
+        Ok((read_state, hash, _)) => *hash != read_state.hash,
+        Err(halt) => matches!(halt, Halt::Fault(_) | Halt::CannotRestore(_)),
     }
 }
 
@@ -573,14 +569,6 @@ pub fn memory_bytes_max(record: &MachineRecord) -> Result<usize, Error> {
             record.name, record.engine
         ))
     })
-}
-
-/// Error for a second instance whose state differs from the machine's.
-fn differs(cannot: &str, index: Index) -> Error {
-    Error::Guest(format!(
-        "the machine cannot {cannot}: replaying its log up to index {index} gives another state than \
-         applying it did"
-    ))
 }
 
 /// Explains why the second instance of a resident machine cannot be used.

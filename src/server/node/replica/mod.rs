@@ -17,6 +17,8 @@
 //! - `leader_wait`: holds requests while their group has no leader
 //! - `outbox_signal`: wakes the task that delivers timers, messages and webhooks
 //! - `replay_source`: what resident machines are rebuilt from; `recent`: the last batches and states
+//! - `standby`: an instance that spares them most of that; `snapshot_trial`: proves their snapshots
+//! - `snapshot_findings`: what those proofs have found; `handover`: tries a change of their module
 //! - `query_crashes`: the queries that crashed here; `table_versions`: finds rows that a module cannot read
 //! - `recovery`: finishes snapshot installs after a crash; `calls`: the output and the figures of calls
 //! - `read_set`, `read_tracker`: the reads of live queries; `long_functions`: queries that need more fuel
@@ -33,6 +35,7 @@ pub(in crate::node) mod crash_reasons;
 pub(in crate::node) mod damage;
 pub(in crate::node) mod disputes;
 pub(in crate::node) mod halt_record;
+pub(in crate::node) mod handover;
 pub(in crate::node) mod inline_sync;
 pub(in crate::node) mod leader_wait;
 pub(in crate::node) mod log_holds;
@@ -53,6 +56,9 @@ pub(in crate::node) mod registry;
 pub(in crate::node) mod replay_source;
 mod shortcuts;
 pub(in crate::node) mod sizes;
+pub(in crate::node) mod snapshot_findings;
+pub(in crate::node) mod snapshot_trial;
+pub(in crate::node) mod standby;
 pub(in crate::node) mod stored_queries;
 pub(in crate::node) mod sweep;
 mod table_versions;
@@ -83,6 +89,8 @@ use crate::node::replica::raft_loop::Waiter;
 use crate::node::replica::read_time::ReadClock;
 use crate::node::replica::read_tracker::{TrackerSlot, Written};
 use crate::node::replica::recent::Window;
+use crate::node::replica::snapshot_findings::{SnapshotFindings, UNRESTORABLE};
+use crate::node::replica::standby::Standby;
 use crate::node::replica::workers::fairness::Pass;
 use crate::priority;
 use crate::raft::{ReadPoint, Role, RoleChange, SnapshotHead};
@@ -202,13 +210,15 @@ pub struct Replica {
     /// Wakes the task that serves the outbox while this replica leads.
     pub(in crate::node) outbox: OutboxSignal,
     pub(in crate::node) query_crashes: QueryCrashes,
+    pub(in crate::node) standby: Standby,
+    pub(in crate::node) snapshot_findings: SnapshotFindings,
 }
 
 thread_safe!(Replica: group, queue, taken, sweeps, heavy_until_ms, bytes_until_ms, has_long_commands, applier,
     read_state, applied, is_awaited, role, time, is_cut_off,
     applied_term, halted, left_leadership_ms, missing_module,
     backlog, exempt_until_ms, installs, forks, steps, recent, hub, tracker, usage, calls,
-    query_crashes, outbox);
+    query_crashes, outbox, standby, snapshot_findings);
 
 /// Why a machine is not served here.
 #[derive(Clone)]
@@ -266,6 +276,8 @@ impl Replica {
             usage: Mutex::default(),
             outbox: OutboxSignal::default(),
             query_crashes: QueryCrashes::default(),
+            standby: Standby::default(),
+            snapshot_findings: SnapshotFindings::default(),
         }
     }
 
@@ -674,6 +686,11 @@ impl Replica {
     /// Whether it is halted because of damage, also if it only waits for a bad block that is still in use.
     pub(in crate::node) fn is_stopped_by_damage(&self, context: &NodeContext) -> bool {
         self.is_damaged() || self.awaits_retry() && context.damage.lock().state.is_some()
+    }
+
+    /// Whether it is halted because its module cannot rebuild its instance. A corrected module ends that.
+    pub(in crate::node) fn is_unrestorable(&self) -> bool {
+        self.halted.load().as_ref().as_ref().is_some_and(|halted| halted.why.starts_with(UNRESTORABLE))
     }
 
     /// Whether this replica is closed because it has moved to another node.

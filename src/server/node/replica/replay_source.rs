@@ -5,77 +5,98 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::entry::EntryKind;
-use crate::error::{Fault, REPAIR};
+use crate::error::{Error, Fault, REPAIR};
 use crate::id::{GroupId, Index};
 use crate::machine::batch::Batch;
 use crate::machine::failed_inputs::{self, FailedInputs};
-use crate::machine::resident::{History, Saved};
+use crate::machine::resident::{History, Replacement, Replayed, Saved, stand_ins};
 use crate::machine::view::MemoryView;
-
+use crate::node::replica::Replica;
 use crate::node::replica::context::NodeContext;
+use crate::node::replica::standby::Standby;
+use crate::storage::snapshot::SnapshotReader;
 
 /// Bytes of entries read from the log at a time.
-const READ_BYTES_MAX: usize = 8 << 20;
+const PAGE_BYTES: usize = 1 << 20;
 
 /// The snapshot and the log of one machine on this node.
 pub struct ReplaySource<'a> {
     context: &'a NodeContext,
     group: GroupId,
+    standby: Option<&'a Standby>,
 }
 
-impl ReplaySource<'_> {
+impl<'a> ReplaySource<'a> {
     /// The replay source for the machine of `group`.
-    pub fn of(context: &NodeContext, group: GroupId) -> ReplaySource<'_> {
-        ReplaySource { context, group }
+    pub fn of(context: &'a NodeContext, group: GroupId) -> ReplaySource<'a> {
+        ReplaySource { context, group, standby: None }
     }
+
+    /// The same for a rebuild that may use up the replica's standby instance.
+    pub fn with_standby(context: &'a NodeContext, replica: &'a Replica) -> ReplaySource<'a> {
+        ReplaySource { context, group: replica.group, standby: Some(&replica.standby) }
+    }
+}
+
+/// Reads the host's rows of a snapshot, and leaves the guest's data to be streamed.
+pub fn read_saved(opened: Result<SnapshotReader, Error>) -> Result<Saved, Fault> {
+    let mut reader = opened.map_err(|why| Fault::new(why.to_string()))?;
+    let mut rows = MemoryView::default();
+    let read = reader.rows(&mut |table, key, value| {
+        rows.put(table, key.to_vec(), Some(Bytes::copy_from_slice(value)));
+        Ok(())
+    });
+    read.map_err(|why| Fault::new(why.to_string()))?;
+    let applied_state = reader.header().head;
+    Ok(Saved { head: applied_state, rows, state: Box::new(reader.guest()) })
 }
 
 impl History for ReplaySource<'_> {
     fn saved(&self) -> Result<Option<Saved>, Fault> {
-        let Some(index) = self.context.snapshots.latest(self.group)? else { return Ok(None) };
-        let opened = self.context.snapshots.read(self.group, index);
-        let mut reader = opened.map_err(|why| Fault::new(why.to_string()))?;
-        let mut rows = MemoryView::default();
-        let read = reader.rows(&mut |table, key, value| {
-            rows.put(table, key.to_vec(), Some(Bytes::copy_from_slice(value)));
-            Ok(())
-        });
-        read.map_err(|why| Fault::new(why.to_string()))?;
-        let applied_state = reader.header().head;
-        Ok(Some(Saved { head: applied_state, rows, state: Box::new(reader.guest()) }))
+        let snapshots = &self.context.snapshots;
+        snapshots.latest(self.group)?.map(|index| read_saved(snapshots.read(self.group, index))).transpose()
     }
 
     fn settled(&self, after: Index) -> Result<BTreeMap<Index, FailedInputs>, Fault> {
         failed_inputs::read(&*self.context.state.view(self.group), after)
     }
 
-    fn batches(&self, after: Index, up_to: Index) -> Result<Vec<(Index, Batch)>, Fault> {
+    fn batches(&self, mut after: Index, up_to: Index) -> Result<Vec<(Index, Batch)>, Fault> {
         let mut batches = Vec::new();
-        let mut from = after.next();
-        while from <= up_to {
-            let entries = self.context.log_reader.entries(self.group, from, up_to.next(), READ_BYTES_MAX)?;
-            let Some(last) = entries.last() else {
-                return Err(Fault::new(format!(
-                    "the log of group {} lacks entry {from}, which its snapshot does not cover. \
-                     {REPAIR}",
-                    self.group
-                )));
-            };
-            let next = last.index.next();
-            for entry in entries {
-                if entry.index < from {
-                    continue;
-                }
-                if entry.index != from {
-                    return Err(Fault::new(format!("the log of group {} lacks entry {from}", self.group)));
-                }
-                from = from.next();
-                if entry.kind == EntryKind::Batch && !entry.data.is_empty() {
-                    batches.push((entry.index, Batch::read(entry.data)?));
-                }
-            }
-            from = next;
+        while after < up_to {
+            let (page, end) = self.page(after, up_to)?;
+            batches.extend(page);
+            after = end;
         }
         Ok(batches)
+    }
+
+    fn page(&self, after: Index, up_to: Index) -> Result<(Vec<(Index, Batch)>, Index), Fault> {
+        let from = after.next();
+        let entries = self.context.log_reader.entries(self.group, from, up_to.next(), PAGE_BYTES)?;
+        let end = match (entries.first(), entries.last()) {
+            (Some(first), Some(last)) if first.index == from => last.index,
+            _ => {
+                return Err(Fault::new(format!(
+                    "the log of group {} lacks entry {from}, which its snapshot does not cover. {REPAIR}",
+                    self.group
+                )));
+            }
+        };
+        let mut batches = Vec::new();
+        for entry in entries {
+            if entry.kind == EntryKind::Batch && !entry.data.is_empty() {
+                batches.push((entry.index, Batch::read(entry.data)?));
+            }
+        }
+        Ok((batches, end))
+    }
+
+    fn stand_ins(&self) -> Result<BTreeMap<Index, Replacement>, Fault> {
+        stand_ins::read(&*self.context.state.view(self.group))
+    }
+
+    fn take_standby(&self) -> Option<Replayed> {
+        self.standby?.take()
     }
 }

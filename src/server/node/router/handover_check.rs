@@ -13,11 +13,16 @@ use crate::node::replica::machine::QueryExecutor;
 
 impl Router {
     /// Tests an upgrade or a rollback of a machine that this node leads. For other machines, their leader
-    /// does it.
+    /// does it. An operator's change has had a fuller test already; a guard's gets it here.
     ///
     /// # Errors
     /// `Guest` if the state cannot be saved or restored, with the reason.
-    pub(super) async fn rehearse_upgrade(&self, group: GroupId, module: Digest) -> Result<(), Error> {
+    pub(super) async fn rehearse_upgrade(
+        &self,
+        group: GroupId,
+        module: Digest,
+        by_guard: bool,
+    ) -> Result<(), Error> {
         let Some(machine) = self.registry.by_group(group) else { return Ok(()) };
         if !machine.replica().is_some_and(|replica| replica.is_leader()) {
             return Ok(());
@@ -27,6 +32,11 @@ impl Router {
         let rehearse = move || -> Result<Result<(), Halt>, Error> {
             let parts = machine.serving()?;
             Ok(match &parts.queries {
+                QueryExecutor::Resident(_) if by_guard => {
+                    let answer = parts.try_handover(&context, module, false)?;
+                    let obstacle = [answer.refusal, answer.loss, answer.flaw].into_iter().flatten().next();
+                    obstacle.map_or(Ok(()), |why| Err(Halt::CannotRestore(why)))
+                }
                 QueryExecutor::Resident(resident) => {
                     resident.rehearse_upgrade(&parts.replica, &context, module)
                 }

@@ -189,7 +189,9 @@ impl Router {
         let (mut place, mut hint, mut hops, mut is_damage_checked) = (None, None, 0, false);
         loop {
             let named = hint.take();
-            let leader = stream_order::turn(group, doubt.is_some(), || self.leader_of(group, named)).await?;
+            let leader =
+                stream_order::turn(group, doubt.is_some(), || self.leader_for(group, named, operation))
+                    .await?;
             let tried = match leader {
                 Leader::Here => self.propose_checked(group, operation).await,
                 // Boxed, so that the futures of all commands stay small.
@@ -227,7 +229,10 @@ impl Router {
             }
             if hint.is_none() {
                 self.check_links(group, used)?;
-                if !is_damage_checked && self.suspects_damage(group, used) {
+                if !is_damage_checked
+                    && operation.replacement().is_none()
+                    && self.suspects_damage(group, used)
+                {
                     is_damage_checked = true;
                     Box::pin(self.check_damage(group)).await?;
                 }
@@ -272,8 +277,10 @@ impl Router {
         let operation = frozen.as_deref().unwrap_or(operation);
         if let Some(module) = operation.next_module()
             && !operation.rollback().is_some_and(|rollback| rollback.with_state)
+            && operation.replacement().is_none()
         {
-            Box::pin(self.rehearse_upgrade(group, module)).await?;
+            let by_guard = operation.rollback().is_some_and(|rollback| rollback.by_guard);
+            Box::pin(self.rehearse_upgrade(group, module, by_guard)).await?;
         }
         let used = match operation.next_module() {
             Some(module) => Some(Box::pin(self.admit_switch(group, module)).await?),
@@ -316,6 +323,7 @@ impl Router {
     fn check_rate(&self, group: GroupId) -> Result<(), Error> {
         let Some(machine) = self.registry.by_group(group) else { return Ok(()) };
         let Ok(open) = &machine.open else { return Ok(()) };
+        open.replica.snapshot_findings.check_log(&machine.record.name)?;
         let Some(rate) = open.replica.read_state().applied.settings.command_rate else { return Ok(()) };
         if !open.replica.is_leader() || open.commands.take(rate, self.context.clock.elapsed_ns()) {
             return Ok(());
@@ -394,6 +402,12 @@ impl Router {
             false
         };
         tokio::time::timeout(timeout, led).await.unwrap_or(false)
+    }
+
+    /// Like [`leader_of`](Self::leader_of). A halted leader takes the operation that ends its halt.
+    fn leader_for(&self, group: GroupId, hint: Option<NodeId>, operation: &Operation) -> Leader {
+        let leads = || self.registry.replica_of(group).is_some_and(|replica| replica.is_leader());
+        if operation.replacement().is_some() && leads() { Leader::Here } else { self.leader_of(group, hint) }
     }
 
     /// Finds the leader of a group. `hint`, which another node has just given, precedes what this node

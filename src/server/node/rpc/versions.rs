@@ -3,6 +3,7 @@
 use prost::{Enumeration, Message};
 
 use crate::machine::outbox::Accounts;
+use crate::machine::resident::Replacement;
 use crate::machine::versions::Effects;
 use crate::messages::{HistoryEntry, LostKeys, VersionStatus};
 use crate::tables::build::BuildSurvey;
@@ -37,6 +38,38 @@ pub struct VersionsQuery {
     /// Only for the leader. From cluster version 10 on.
     #[prost(message, optional, boxed, tag = "9")]
     pub build: Option<Box<BuildQuery>>,
+    /// Releases up to 0.5.0 ignore it, and their answer has no `handover`.
+    #[prost(message, optional, boxed, tag = "10")]
+    pub handover: Option<Box<HandoverQuery>>,
+    /// A replica that waits for a corrected module answers too, from the state that it has.
+    #[prost(bool, tag = "11")]
+    pub allows_halted: bool,
+}
+
+/// Asks whether another module can take over the state of a resident machine.
+#[derive(Clone, PartialEq, Message)]
+pub struct HandoverQuery {
+    #[prost(string, tag = "1")]
+    pub module: String,
+    /// Another replica has found that the module must stand in. Try only that.
+    #[prost(bool, tag = "2")]
+    pub only_stand_in: bool,
+}
+
+/// The answer to a [`HandoverQuery`]. It is empty if an ordinary upgrade keeps the whole state.
+#[derive(Clone, PartialEq, Message)]
+pub struct HandoverAnswer {
+    /// Why the module cannot take over.
+    #[prost(string, optional, tag = "1")]
+    pub refusal: Option<String>,
+    /// What an ordinary upgrade would lose.
+    #[prost(string, optional, tag = "2")]
+    pub loss: Option<String>,
+    /// The fault of the present module, if the other one must stand in for it, and can.
+    #[prost(string, optional, tag = "3")]
+    pub flaw: Option<String>,
+    #[prost(message, optional, tag = "4")]
+    pub replacement: Option<Replacement>,
 }
 
 /// Asks for some work on the indexes of a machine's next module.
@@ -149,4 +182,6 @@ pub struct VersionsAnswer {
     pub data: Option<Box<DataAnswer>>,
     #[prost(message, optional, boxed, tag = "7")]
     pub build: Option<Box<BuildAnswer>>,
+    #[prost(message, optional, boxed, tag = "8")]
+    pub handover: Option<Box<HandoverAnswer>>,
 }

@@ -3,6 +3,7 @@
 //! # Layout
 //! - `periodic`: the threads
 //! - `checkpoint`: flushes state and truncates the log; `resident_snapshots`: snapshots resident machines
+//! - `standbys`: lets their standby instances follow the log
 //! - `snapshot_transfer`: sends snapshots to replicas that are behind the log
 //! - `retention`: trims event history
 //! - `deadlines`: finds expired idempotency keys, unfinished rollbacks, and kept states whose time is over
@@ -18,3 +19,4 @@ pub(in crate::node) mod periodic;
 pub(in crate::node) mod resident_snapshots;
 pub(in crate::node) mod retention;
 pub(in crate::node) mod snapshot_transfer;
+pub(in crate::node) mod standbys;

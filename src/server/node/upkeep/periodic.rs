@@ -10,7 +10,7 @@ use crate::node::replica::context::NodeContext;
 use crate::priority::lengthen_slice;
 
 /// Pause between two rounds.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+pub const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A thread that runs a function periodically, until it is stopped or the node has failed.
 pub struct PeriodicThread {
@@ -25,7 +25,16 @@ impl PeriodicThread {
     pub fn start(
         name: &'static str,
         context: Arc<NodeContext>,
-        round: impl FnMut(bool) -> Result<(), Fault> + Send + 'static,
+        mut round: impl FnMut(bool) -> Result<(), Fault> + Send + 'static,
+    ) -> Result<PeriodicThread, Fault> {
+        PeriodicThread::start_paced(name, context, move |stopping| round(stopping).map(|()| LOOK_INTERVAL))
+    }
+
+    /// The same for a `round` that returns the pause before the next one.
+    pub fn start_paced(
+        name: &'static str,
+        context: Arc<NodeContext>,
+        round: impl FnMut(bool) -> Result<Duration, Fault> + Send + 'static,
     ) -> Result<PeriodicThread, Fault> {
         let (stop, stopped) = channel::new();
         let run = move || {
@@ -52,17 +61,23 @@ impl PeriodicThread {
     }
 }
 
-fn run(stopped: &Receiver<()>, context: &NodeContext, mut round: impl FnMut(bool) -> Result<(), Fault>) {
+fn run(
+    stopped: &Receiver<()>,
+    context: &NodeContext,
+    mut round: impl FnMut(bool) -> Result<Duration, Fault>,
+) {
     let mut words = Vec::new();
+    let mut pause = LOOK_INTERVAL;
     loop {
-        stopped.take(&mut words, 1, LOOK_INTERVAL);
+        stopped.take(&mut words, 1, pause);
         let stopping = !words.is_empty();
         if context.failure().is_some() {
             return;
         }
-        if let Err(fault) = round(stopping) {
-            return context.fail(fault);
-        }
+        pause = match round(stopping) {
+            Ok(pause) => pause,
+            Err(fault) => return context.fail(fault),
+        };
         if stopping {
             return;
         }

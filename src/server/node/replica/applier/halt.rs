@@ -106,6 +106,7 @@ impl Applier {
         tracing::error!(%group, %index, why, "the machine halts on this node");
         self.is_retrying = false;
         replica.halt(why, end);
+        self.refuse_replacing(replica);
         self.report_halted(true, context);
         if let Some(fault) = context.state.failure() {
             context.fail(fault);
@@ -153,6 +154,9 @@ impl Applier {
         let (why, end) = match rebuilt.map_err(ApplyError::from) {
             Err(ApplyError::Fault(fault)) => (fault.to_string(), HaltEnd::Retry),
             Err(ApplyError::Halt(why)) => (why, HaltEnd::Snapshot),
+            Err(ApplyError::Unrestorable(why)) => {
+                (self.note_unrestorable(replica, &why, context), HaltEnd::Snapshot)
+            }
             // The next batch fetches a missing module.
             _ => return true,
         };
@@ -227,6 +231,7 @@ impl Applier {
         }
         self.verdicts = Verdicts::default();
         self.speculation = None;
+        self.refuse_replacing(replica);
         replica.recent.forget();
         context.snapshots.activate_staged(self.group, snapshot.index)?;
         let read = context.snapshots.read(self.group, snapshot.index)?;
@@ -253,6 +258,8 @@ impl Applier {
         if let Some(on_change) = &self.on_change {
             on_change(Changed::All)?;
         }
+        replica.standby.discard();
+        replica.snapshot_findings.clear(replica);
         let runs = self.rebuild_instance(replica, context);
         replica.calls.skip_to(self.applied_state.index);
         // The state may include a rewind.
@@ -276,7 +283,8 @@ impl Applier {
             let lacks = || Fault::new(format!("the log of group {} lacks entry {}", self.group, at.next()));
             at = entries.last().ok_or_else(lacks)?.index;
             for entry in entries {
-                self.apply_next(replica, CommittedEntry { entry, waiters: Vec::new() }, context);
+                let waiters = self.take_replacing(entry.index);
+                self.apply_next(replica, CommittedEntry { entry, waiters }, context);
                 self.end_retry(replica, context);
             }
         }

@@ -19,7 +19,7 @@ use self::buffers::LogBuffer;
 pub use self::buffers::LogBuffers;
 use self::figures::Figures;
 use self::output::CallOutput;
-pub use self::output::GAP;
+pub use self::output::{GAP, readable};
 use super::context::NodeContext;
 use super::{Replica, query_log};
 use crate::id::{Digest, GroupId, Index};
@@ -90,6 +90,11 @@ impl ReplicaCalls {
         }
     }
 
+    /// The machine's name.
+    pub fn machine(&self) -> &str {
+        &self.figures.machine
+    }
+
     /// Notes that a snapshot stands in for the inputs up to `index`.
     pub fn skip_to(&self, index: Index) {
         self.skipped_to.fetch_max(index.0, Ordering::AcqRel);
@@ -126,6 +131,20 @@ impl ReplicaCalls {
             let heading = LogRecord { time_ms, index, ..heading.unwrap_or_default() };
             self.buffer(context).add_inputs(output.into_records(&heading));
         }
+    }
+
+    /// Records a finding about the snapshot of a resident machine at `index`.
+    pub fn record_snapshot(&self, index: Index, is_failure: bool, text: &str, context: &NodeContext) {
+        let record = LogRecord {
+            time_ms: context.cluster_clock.wall_ms(),
+            index: index.0,
+            node: context.name.clone(),
+            kind: "snapshot".into(),
+            level: if is_failure { "error" } else { "warn" }.into(),
+            text: readable(text),
+            ..LogRecord::default()
+        };
+        self.buffer(context).add_queries(vec![record]);
     }
 
     /// The records of the inputs after `after` up to the published index `applied`, and of later queries.

@@ -59,7 +59,7 @@ fn after_line<'a>(reason: &'a str, line: &LogLine) -> Option<&'a str> {
 }
 
 /// The reason for a crash, without the parts that do not help the machine's author.
-fn readable(reason: &str) -> String {
+pub fn readable(reason: &str) -> String {
     let (cause, frames) = reason.split_once(BACKTRACE).unwrap_or((reason, ""));
     let cause = cause.trim_end_matches([' ', '\n', ':']);
     let cause = EXITS.iter().find_map(|exit| cause.strip_suffix(exit)).unwrap_or(cause);

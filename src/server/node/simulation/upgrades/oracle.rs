@@ -151,6 +151,7 @@ impl Oracle {
                     | VersionAct::CrashedQueries(_)
                     | VersionAct::StepClock(_)
                     | VersionAct::Gap(_)
+                    | VersionAct::Replace(_)
                     | VersionAct::BeginBuild(_)
                     | VersionAct::Build(_)
                     | VersionAct::AbandonBuild(_)

@@ -15,11 +15,15 @@ use crate::error::Error;
 use crate::id::{GroupId, Index};
 use crate::machine::batch::Batch;
 use crate::machine::guest::World;
+use crate::machine::resident::History as _;
 use crate::machine::versions::{History, rolling_back};
 use crate::node::replica::context::NodeContext;
+use crate::node::replica::handover::StandingIn;
 use crate::node::replica::machine::Machine;
 use crate::node::replica::recent::{EmptyEnds, Past};
 use crate::node::replica::registry::Registry;
+use crate::node::replica::replay_source::ReplaySource;
+use crate::node::rpc::HandoverAnswer;
 use crate::trial::shadow::rehearsal::edits::{client_commands, has_edits, may_have_inputs};
 use crate::trial::shadow::rehearsal::report::{MigrationReport, RehearsalReport, RehearsalStage};
 use crate::trial::shadow::rehearsal::{Candidate, ModuleComparison, StateAt, replaces_machine};
@@ -83,10 +87,18 @@ impl RehearsalJob {
     /// Migrates the present state, and compares the recent batches. Returns the copies unless the rehearsal
     /// cannot go on.
     fn migrate_and_compare(&mut self) -> Result<Option<Copies>, Error> {
+        let handover = self.try_handover()?;
+        if let Some(refusal) = handover.refusal {
+            let index = self.machine()?.serving()?.replica.read_state().applied.index.0;
+            let failure = Some(refusal);
+            self.report.migration = Some(MigrationReport { index, failure, ..MigrationReport::default() });
+            return Ok(None);
+        }
         let present = self.present_state()?;
         let change = &self.candidate.change;
         self.report.data_losses = change.search(&*present.view, &|| self.is_stopped())?;
         self.report.data_losses.extend(change.index_obstacle().map(str::to_owned));
+        self.report.data_losses.extend(handover.loss);
         let time_ms = self.context.cluster_clock.wall_ms();
         let (migration, comparison) = self.upgrade(present, time_ms)?;
         self.report.migration = Some(migration);
@@ -105,6 +117,21 @@ impl RehearsalJob {
             None => Ok(None),
             Some(mut copies) => self.check_invariants(&mut copies.comparison, true).map(|()| Some(copies)),
         }
+    }
+
+    /// Tests whether the new module gets the whole state of a resident machine. Where the upgrade would let
+    /// it stand in for the present module, the copies do so too.
+    fn try_handover(&mut self) -> Result<HandoverAnswer, Error> {
+        let machine = self.machine()?;
+        let open = machine.serving()?;
+        let mut answer = open.try_handover(&self.context, self.candidate.module, false)?;
+        let noted = ReplaySource::of(&self.context, self.group).stand_ins()?.into_values();
+        let replacements = Vec::from_iter(noted.chain(answer.replacement.take()));
+        if !replacements.is_empty() {
+            let components = StandingIn { components: open.components.clone(), replacements };
+            self.candidate.components = Box::new(move || Box::new(components.clone()));
+        }
+        Ok(answer)
     }
 
     fn check_invariants(

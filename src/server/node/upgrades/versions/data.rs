@@ -106,6 +106,10 @@ impl Versions {
         options: UpgradeOptions,
     ) -> Result<AppliedUpgrade, Error> {
         let (found, upgrade) = self.machines.prepare_upgrade(name, module, argument, options).await?;
+        let is_replaced = Box::pin(self.prepare_handover(requester, &found, module, options)).await?;
+        let expected_module =
+            options.expected_module.map(|expected| if is_replaced { module } else { expected });
+        let options = UpgradeOptions { expected_module, ..options };
         let mut check = self.data_check(&found, Some(found.module), module, Switch::Upgrade).await?;
         let mut present = found.module;
         for attempt in 0..CHECKS_MAX {
@@ -253,7 +257,7 @@ impl Versions {
         if self.catalog.load().version() < ClusterVersion::ROLLBACKS {
             return Ok(machine.module);
         }
-        let status = self.read(machine, VersionsQuery::default()).await?.status;
+        let status = self.read_even_halted(machine, VersionsQuery::default()).await?.status;
         if status.rolling_back { Err(rolling_back()) } else { digest(&status.module) }
     }
 

@@ -7,10 +7,12 @@
 //! - `reading`: describes the history, the safeguards and the changed keys from a replica's state
 //! - `data`: upgrades a machine, and refuses the changes that would lose its data
 //! - `indexes`: builds the next module's indexes before the change
+//! - `handover`: hands the state of a resident machine to the next module, also past a faulty one
 //! - `effects`: the effects of a rollback or a deletion outside the machine
 
 mod data;
 mod effects;
+mod handover;
 mod indexes;
 mod reading;
 
@@ -108,7 +110,7 @@ impl Versions {
         }
         let found = self.find(name).await?;
         let VersionsAnswer { status, has_table_versions, .. } =
-            self.read(&found, VersionsQuery::default()).await?;
+            self.read_even_halted(&found, VersionsQuery::default()).await?;
         // The upgrade itself refuses a module of another world, and checks the tables of described ones.
         if has_table_versions
             && self.modules.find_module(module).await?.world == found.world
@@ -182,6 +184,9 @@ impl Versions {
         let check = self.data_check(&found, present, module, Switch::Rollback).await?;
         if !with_state && !accepts_data_loss && !check.change.is_described() {
             self.read(&found, VersionsQuery { checks_rows: true, ..VersionsQuery::default() }).await?;
+        }
+        if !with_state {
+            self.check_rollback_handover(&found, module, accepts_data_loss).await?;
         }
         let is_kv = builtin::is_kv(&self.catalog.load(), module);
         for _ in 0..CHECKS_MAX {
@@ -353,11 +358,17 @@ impl Versions {
         let elsewhere = || Error::NotLeader { leader: None };
         let machine = self.registry.by_group(GroupId(query.group));
         let machine = machine.filter(|machine| !machine.is_read_elsewhere()).ok_or_else(elsewhere)?;
-        let replica = &machine.serving().map_err(|_| elsewhere())?.replica;
-        let local = |index| Consistency::Local { min_index: Index(index) };
-        self.router
-            .wait_consistent(replica, query.min_index.map_or(Consistency::Linearizable, local))
-            .await?;
+        let replica = machine.replica().ok_or_else(elsewhere)?;
+        if !(query.allows_halted && replica.is_unrestorable()) {
+            machine.serving().map_err(|_| elsewhere())?;
+            let local = |index| Consistency::Local { min_index: Index(index) };
+            let consistency = query.min_index.map_or(Consistency::Linearizable, local);
+            self.router.wait_consistent(replica, consistency).await?;
+        }
+        if let Some(handover) = &query.handover {
+            let handover = Box::pin(self.try_handover_here(machine.clone(), handover)).await?;
+            return Ok(VersionsAnswer { handover: Some(Box::new(handover)), ..VersionsAnswer::default() });
+        }
         if let Some(build) = &query.build {
             let build = Box::pin(self.build_here(machine.clone(), (**build).clone())).await?;
             return Ok(VersionsAnswer { build: Some(Box::new(build)), ..VersionsAnswer::default() });

@@ -1,0 +1,339 @@
+//! Tests whether a resident guest gets its state back from a snapshot, before anything relies on that.
+//!
+//! A fresh instance restores the snapshot and saves again. Equal bytes show that `restore` has lost nothing.
+//! Other bytes alone show no fault, because a hash table may have another order now. No comparison of bytes
+//! shows what `save` has left out. So the latest commands run once more, in the instance that saved and in
+//! the restored one, and must give the same results.
+
+use std::io::{self, Read, Write};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use super::{BatchFailure, BudgetFactors, Halt, History, Replayed, Resident, Saved, alone, check_transfer};
+use crate::error::Fault;
+use crate::id::StateHash;
+use crate::machine::batch::{Act, Batch, Operation};
+use crate::machine::call::CallState;
+use crate::machine::failed_inputs::FailedInputs;
+use crate::machine::guest::Nobody;
+
+/// The most commands that run once more.
+const PROBES_MAX: usize = 8;
+
+/// Another order or encoding of the same state changes its size by less than this fraction.
+const SHRINKAGE_DIVISOR: u64 = 10;
+
+/// What a restore and a second save have shown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RoundTrip {
+    /// The size of the snapshot.
+    pub bytes: u64,
+    /// The bytes at its end that `restore` did not ask for.
+    pub unread_bytes: u64,
+    /// The size of the second save.
+    pub second_bytes: u64,
+    /// Whether the second save has the same bytes as the first.
+    pub is_stable: bool,
+    /// Whether a command has another result after the restore.
+    pub answers_differ: bool,
+}
+
+impl RoundTrip {
+    /// Why the snapshot must not count, if there is a reason.
+    pub fn loss(&self) -> Option<String> {
+        let RoundTrip { bytes, second_bytes, .. } = *self;
+        if let Some(loss) = self.dropped_end() {
+            return Some(loss);
+        }
+        if self.has_shrunk() {
+            return Some(format!(
+                "`restore` drops a part of the state: after it, `save` writes {second_bytes} bytes instead \
+                 of {bytes}"
+            ));
+        }
+        self.answers_differ.then(|| {
+            format!(
+                "a command has another result after a restore, so the snapshot of {bytes} bytes lacks a part \
+                 of the state, or `restore` changes it"
+            )
+        })
+    }
+
+    /// An oddity of a snapshot that counts.
+    pub fn warning(&self) -> Option<String> {
+        let RoundTrip { bytes, unread_bytes, second_bytes, .. } = *self;
+        if unread_bytes > 0 {
+            return Some(format!("`restore` leaves the last {unread_bytes} of {bytes} bytes unread"));
+        }
+        (!self.is_stable).then(|| {
+            format!("`save` writes other bytes after a restore ({second_bytes}) than before it ({bytes})")
+        })
+    }
+
+    /// Whether `restore` is known to lose data, whatever `save` does.
+    pub fn blames_restore(&self) -> bool {
+        self.dropped_end().is_some() || self.has_shrunk()
+    }
+
+    /// Unread bytes are harmless only if the second save has them too.
+    pub(super) fn dropped_end(&self) -> Option<String> {
+        let RoundTrip { bytes, unread_bytes, is_stable, .. } = *self;
+        (unread_bytes > 0 && !is_stable).then(|| {
+            format!(
+                "`restore` stops early: it reads {} of the snapshot's {bytes} bytes",
+                bytes - unread_bytes
+            )
+        })
+    }
+
+    fn has_shrunk(&self) -> bool {
+        self.second_bytes < self.bytes - self.bytes / SHRINKAGE_DIVISOR
+    }
+}
+
+/// Some of the latest commands of a replay, each in a batch of its own.
+#[derive(Default)]
+pub(super) struct RecentCommands(Vec<Batch>);
+
+impl RecentCommands {
+    pub fn note(&mut self, batch: &Batch) {
+        for command in batch.operations.iter().filter(|it| matches!(it.act, Some(Act::Command(_)))) {
+            if self.0.len() == PROBES_MAX {
+                // A frequent kind of command must not displace all others.
+                let alike = self.0.iter().position(|kept| kind(&kept.operations[0]) == kind(command));
+                self.0.remove(alike.unwrap_or(0));
+            }
+            // Without its key and its sequence number, which would keep it from running again.
+            let operation =
+                Operation { act: command.act.clone(), user: command.user.clone(), ..Operation::default() };
+            self.0.push(Batch { operations: vec![operation], begins_term: false, ..*batch });
+        }
+    }
+}
+
+/// The first bytes of a command, which in most encodings name its function.
+fn kind(operation: &Operation) -> &[u8] {
+    match &operation.act {
+        Some(Act::Command(command)) => &command[..command.len().min(4)],
+        _ => &[],
+    }
+}
+
+/// Commands, with the hashes that they gave in the instance that has saved a snapshot.
+#[derive(Default)]
+pub struct Probes {
+    batches: Vec<Batch>,
+    hashes: Vec<StateHash>,
+}
+
+/// The bytes of a snapshot, and how far `restore` has read them.
+pub(super) struct Reading {
+    tally: Tally,
+    pub unread_bytes: u64,
+}
+
+impl Resident {
+    /// Has an instance save its state, and uses it up for the probes of [`prove`](Self::prove).
+    #[doc(hidden)]
+    pub fn save(&mut self, mut at: Replayed, sink: Box<dyn Write + Send>) -> Result<Probes, Halt> {
+        at.save(sink)?;
+        let batches = std::mem::take(&mut at.recent).0;
+        Ok(Probes { hashes: self.probe(at, &batches)?, batches })
+    }
+
+    /// Restores a snapshot in a fresh instance, within the usual time, saves again, and runs the probes.
+    ///
+    /// # Errors
+    /// `CannotRestore` and `CannotSave`, if the guest fails.
+    #[doc(hidden)]
+    pub fn prove(&mut self, saved: Saved, probes: &Probes) -> Result<RoundTrip, Halt> {
+        let (restored, reading) = self.restore_from(saved, BudgetFactors::USUAL)?;
+        let (round_trip, restored) = self.save_again(restored, reading)?;
+        Ok(RoundTrip { answers_differ: self.answers_differ(restored, probes)?, ..round_trip })
+    }
+
+    /// Proves the last snapshot, without probes. Without a snapshot, there is nothing to lose.
+    #[doc(hidden)]
+    pub fn round_trip(&mut self, history: &dyn History) -> Result<RoundTrip, Halt> {
+        self.stand_ins.extend(history.stand_ins()?);
+        match history.saved()? {
+            Some(saved) => self.prove(saved, &Probes::default()),
+            None => Ok(RoundTrip { is_stable: true, ..RoundTrip::default() }),
+        }
+    }
+
+    /// Tests whether the [assumed](Self::assume) module keeps all of a state that another one has saved.
+    /// Returns the loss, if there is one.
+    ///
+    /// It may skip the same `trailer_bytes` as the other module. It may also have a shorter format, or give
+    /// other answers, but both at once are the signs of a dropped state.
+    ///
+    /// # Errors
+    /// `CannotRestore`, if `restore` fails.
+    #[doc(hidden)]
+    pub fn try_handover(
+        &mut self,
+        saved: Saved,
+        probes: &Probes,
+        trailer_bytes: u64,
+    ) -> Result<Option<String>, Halt> {
+        let (restored, reading) = self.restore_from(saved, BudgetFactors::USUAL)?;
+        let unread_bytes = if reading.unread_bytes > trailer_bytes { reading.unread_bytes } else { 0 };
+        let read = RoundTrip { bytes: reading.tally.bytes, unread_bytes, ..RoundTrip::default() };
+        let (round_trip, restored) = match self.save_again(restored, reading) {
+            Ok((round_trip, restored)) => (RoundTrip { unread_bytes, ..round_trip }, restored),
+            // A faulty `save` loses nothing, and is reported at the next snapshot.
+            Err(Halt::CannotRestore(_)) => return Ok(read.dropped_end()),
+            Err(halt) => return Err(halt),
+        };
+        let is_lost = round_trip.dropped_end().is_some()
+            || round_trip.has_shrunk() && self.answers_differ(restored, probes)?;
+        Ok(round_trip.loss().filter(|_| is_lost))
+    }
+
+    fn answers_differ(&mut self, restored: Replayed, probes: &Probes) -> Result<bool, Halt> {
+        let hashes = self.probe(restored, &probes.batches[..probes.hashes.len()])?;
+        Ok(hashes.iter().zip(&probes.hashes).any(|(restored, saving)| restored != saving))
+    }
+
+    /// Restores a snapshot in a fresh instance.
+    pub(super) fn restore_from(
+        &mut self,
+        Saved { head: applied_state, rows, state }: Saved,
+        budget: BudgetFactors,
+    ) -> Result<(Replayed, Reading), Halt> {
+        let mut instance = match applied_state.module {
+            Some(module) => self.made(module, applied_state.index, budget)?,
+            None => Box::new(Nobody),
+        };
+        let view = Arc::new(rows);
+        let mut source = Tallied::new(state);
+        let (call_state, ending) =
+            instance.restore(CallState::for_restore(view.clone(), Box::new(source.clone())));
+        drop(call_state);
+        check_transfer(ending, Halt::CannotRestore)?;
+        let rest = io::copy(&mut source, &mut io::sink());
+        let unread_bytes = rest.map_err(|e| Fault::new(format!("cannot read a snapshot: {e}")))?;
+        let reading = Reading { tally: source.tally(), unread_bytes };
+        Ok((self.begin(instance, applied_state, alone(view)?, budget), reading))
+    }
+
+    /// Compares the state of an instance that has just restored a snapshot with that snapshot.
+    pub(super) fn save_again(
+        &mut self,
+        mut restored: Replayed,
+        reading: Reading,
+    ) -> Result<(RoundTrip, Replayed), Halt> {
+        let sink = Tallied::new(io::sink());
+        restored.save(Box::new(sink.clone())).map_err(|halt| match halt {
+            Halt::CannotSave(why) => Halt::CannotRestore(format!("`save` fails after it: {why}")),
+            halt => halt,
+        })?;
+        let second = sink.tally();
+        let round_trip = RoundTrip {
+            bytes: reading.tally.bytes,
+            unread_bytes: reading.unread_bytes,
+            second_bytes: second.bytes,
+            is_stable: second == reading.tally,
+            answers_differ: false,
+        };
+        Ok((round_trip, restored))
+    }
+
+    /// The hashes after each batch, up to the first crash: the memory and the fuel of two instances differ.
+    fn probe(&mut self, mut at: Replayed, batches: &[Batch]) -> Result<Vec<StateHash>, Halt> {
+        let mut hashes = Vec::new();
+        // A snapshot's index also counts entries without a batch.
+        let mut index = at.read_to;
+        for batch in batches {
+            index = index.next();
+            at = match self.advance(at, index, batch, &FailedInputs::default(), 1) {
+                Ok(at) => at,
+                Err(BatchFailure::Halt(halt)) => return Err(halt),
+                Err(BatchFailure::Died { .. } | BatchFailure::Overran { .. }) => break,
+            };
+            hashes.push(at.applied_state.hash);
+        }
+        Ok(hashes)
+    }
+}
+
+/// The length and the hash of some bytes.
+#[derive(PartialEq, Eq)]
+struct Tally {
+    bytes: u64,
+    hash: blake3::Hash,
+}
+
+/// Counts and hashes the bytes that pass through a reader or a writer. One clone goes to the guest.
+struct Tallied<T>(Arc<Mutex<(T, blake3::Hasher)>>);
+
+impl<T> Clone for Tallied<T> {
+    fn clone(&self) -> Self {
+        Tallied(self.0.clone())
+    }
+}
+
+impl<T> Tallied<T> {
+    fn new(inner: T) -> Tallied<T> {
+        Tallied(Arc::new(Mutex::new((inner, blake3::Hasher::new()))))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, (T, blake3::Hasher)> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn tally(&self) -> Tally {
+        let (_, hasher) = &*self.lock();
+        Tally { bytes: hasher.count(), hash: hasher.finalize() }
+    }
+}
+
+impl<T: Read> Read for Tallied<T> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let (inner, hasher) = &mut *self.lock();
+        let read = inner.read(into)?;
+        hasher.update(&into[..read]);
+        Ok(read)
+    }
+}
+
+impl<T: Write> Write for Tallied<T> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let (inner, hasher) = &mut *self.lock();
+        let written = inner.write(bytes)?;
+        hasher.update(&bytes[..written]);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.lock().0.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_evidence_of_a_loss_keeps_a_snapshot_from_counting() {
+        let stable = RoundTrip { bytes: 1_000, second_bytes: 1_000, is_stable: true, ..RoundTrip::default() };
+        let unstable = RoundTrip { is_stable: false, ..stable };
+        for (round_trip, loss, warning) in [
+            (stable, None, None),
+            (unstable, None, Some("other bytes")),
+            (RoundTrip { second_bytes: 900, ..unstable }, None, Some("(900)")),
+            (RoundTrip { second_bytes: 5_000, ..unstable }, None, Some("(5000)")),
+            (RoundTrip { unread_bytes: 4, ..stable }, None, Some("last 4 of 1000 bytes unread")),
+            (RoundTrip { unread_bytes: 4, ..unstable }, Some("reads 996 of the snapshot's 1000"), None),
+            (RoundTrip { second_bytes: 899, ..unstable }, Some("899 bytes instead of 1000"), None),
+            (RoundTrip { answers_differ: true, ..stable }, Some("another result"), None),
+        ] {
+            let says = |text: Option<String>, part: Option<&str>| match (text, part) {
+                (Some(text), Some(part)) => text.contains(part),
+                (text, part) => text.is_none() && part.is_none(),
+            };
+            assert!(says(round_trip.loss(), loss), "{round_trip:?}");
+            assert!(loss.is_some() || says(round_trip.warning(), warning), "{round_trip:?}");
+        }
+    }
+}
