@@ -126,8 +126,8 @@ pub struct Probes {
 }
 
 /// The bytes of a snapshot, and how far `restore` has read them.
-pub(super) struct Reading {
-    tally: Tally,
+pub(super) struct ReadExtent {
+    fingerprint: Fingerprint,
     pub unread_bytes: u64,
 }
 
@@ -178,7 +178,7 @@ impl Resident {
     ) -> Result<Option<String>, Halt> {
         let (restored, reading) = self.restore_from(saved, BudgetFactors::USUAL)?;
         let unread_bytes = if reading.unread_bytes > trailer_bytes { reading.unread_bytes } else { 0 };
-        let read = RoundTrip { bytes: reading.tally.bytes, unread_bytes, ..RoundTrip::default() };
+        let read = RoundTrip { bytes: reading.fingerprint.bytes, unread_bytes, ..RoundTrip::default() };
         let (round_trip, restored) = match self.save_again(restored, reading) {
             Ok((round_trip, restored)) => (RoundTrip { unread_bytes, ..round_trip }, restored),
             // A faulty `save` loses nothing, and is reported at the next snapshot.
@@ -200,20 +200,20 @@ impl Resident {
         &mut self,
         Saved { head: applied_state, rows, state }: Saved,
         budget: BudgetFactors,
-    ) -> Result<(Replayed, Reading), Halt> {
+    ) -> Result<(Replayed, ReadExtent), Halt> {
         let mut instance = match applied_state.module {
             Some(module) => self.made(module, applied_state.index, budget)?,
             None => Box::new(Nobody),
         };
         let view = Arc::new(rows);
-        let mut source = Tallied::new(state);
+        let mut source = Fingerprinted::new(state);
         let (call_state, ending) =
             instance.restore(CallState::for_restore(view.clone(), Box::new(source.clone())));
         drop(call_state);
         check_transfer(ending, Halt::CannotRestore)?;
         let rest = io::copy(&mut source, &mut io::sink());
         let unread_bytes = rest.map_err(|e| Fault::new(format!("cannot read a snapshot: {e}")))?;
-        let reading = Reading { tally: source.tally(), unread_bytes };
+        let reading = ReadExtent { fingerprint: source.fingerprint(), unread_bytes };
         Ok((self.begin(instance, applied_state, alone(view)?, budget), reading))
     }
 
@@ -221,19 +221,19 @@ impl Resident {
     pub(super) fn save_again(
         &mut self,
         mut restored: Replayed,
-        reading: Reading,
+        reading: ReadExtent,
     ) -> Result<(RoundTrip, Replayed), Halt> {
-        let sink = Tallied::new(io::sink());
+        let sink = Fingerprinted::new(io::sink());
         restored.save(Box::new(sink.clone())).map_err(|halt| match halt {
             Halt::CannotSave(why) => Halt::CannotRestore(format!("`save` fails after it: {why}")),
             halt => halt,
         })?;
-        let second = sink.tally();
+        let second = sink.fingerprint();
         let round_trip = RoundTrip {
-            bytes: reading.tally.bytes,
+            bytes: reading.fingerprint.bytes,
             unread_bytes: reading.unread_bytes,
             second_bytes: second.bytes,
-            is_stable: second == reading.tally,
+            is_stable: second == reading.fingerprint,
             answers_differ: false,
         };
         Ok((round_trip, restored))
@@ -259,36 +259,36 @@ impl Resident {
 
 /// The length and the hash of some bytes.
 #[derive(PartialEq, Eq)]
-struct Tally {
+struct Fingerprint {
     bytes: u64,
     hash: blake3::Hash,
 }
 
 /// Counts and hashes the bytes that pass through a reader or a writer. One clone goes to the guest.
-struct Tallied<T>(Arc<Mutex<(T, blake3::Hasher)>>);
+struct Fingerprinted<T>(Arc<Mutex<(T, blake3::Hasher)>>);
 
-impl<T> Clone for Tallied<T> {
+impl<T> Clone for Fingerprinted<T> {
     fn clone(&self) -> Self {
-        Tallied(self.0.clone())
+        Fingerprinted(self.0.clone())
     }
 }
 
-impl<T> Tallied<T> {
-    fn new(inner: T) -> Tallied<T> {
-        Tallied(Arc::new(Mutex::new((inner, blake3::Hasher::new()))))
+impl<T> Fingerprinted<T> {
+    fn new(inner: T) -> Fingerprinted<T> {
+        Fingerprinted(Arc::new(Mutex::new((inner, blake3::Hasher::new()))))
     }
 
     fn lock(&self) -> MutexGuard<'_, (T, blake3::Hasher)> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn tally(&self) -> Tally {
+    fn fingerprint(&self) -> Fingerprint {
         let (_, hasher) = &*self.lock();
-        Tally { bytes: hasher.count(), hash: hasher.finalize() }
+        Fingerprint { bytes: hasher.count(), hash: hasher.finalize() }
     }
 }
 
-impl<T: Read> Read for Tallied<T> {
+impl<T: Read> Read for Fingerprinted<T> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let (inner, hasher) = &mut *self.lock();
         let read = inner.read(into)?;
@@ -297,7 +297,7 @@ impl<T: Read> Read for Tallied<T> {
     }
 }
 
-impl<T: Write> Write for Tallied<T> {
+impl<T: Write> Write for Fingerprinted<T> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let (inner, hasher) = &mut *self.lock();
         let written = inner.write(bytes)?;

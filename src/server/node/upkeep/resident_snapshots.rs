@@ -53,12 +53,12 @@ struct Snapshotter {
     entries: u64,
     context: Arc<NodeContext>,
     registry: Arc<Registry>,
-    tried: HashMap<GroupId, Attempt>,
+    tried: HashMap<GroupId, SaveAttempt>,
 }
 
 /// The last time that this thread asked a machine to save. The times are monotonic.
 #[derive(Clone, Copy, Default)]
-struct Attempt {
+struct SaveAttempt {
     index: Index,
     module: Option<Digest>,
     cost: ReplayCost,
@@ -83,7 +83,7 @@ impl Snapshotter {
         self.registry.resident().iter().try_for_each(|machine| self.save_if_due(machine))
     }
 
-    fn is_due(&self, replica: &Replica, resident: &ResidentQueries, last: &Attempt) -> bool {
+    fn is_due(&self, replica: &Replica, resident: &ResidentQueries, last: &SaveAttempt) -> bool {
         let applied = replica.read_state().applied;
         let now_ms = self.context.clock.now().monotonic_ms;
         let has_failed = replica.usage.lock().has_failed_save;
@@ -117,7 +117,7 @@ impl Snapshotter {
         let saved = save_timed(&self.context, &self.registry, parts, resident, &mut begun_ms);
         let ended_ms = self.context.clock.now().monotonic_ms;
         let factor = if saved.is_ok() { REST_FACTOR } else { REST_FACTOR_AFTER_FAILURE };
-        let attempt = Attempt {
+        let attempt = SaveAttempt {
             index: applied.index,
             module: applied.module,
             cost,
