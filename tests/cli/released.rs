@@ -50,7 +50,12 @@ fn unpack(release: &Path, name: &str) -> (TempDir, String) {
 }
 
 pub fn extract(release: &Path, name: &str) -> TempDir {
-    let archive = File::open(release.join("data.tar.zst")).expect("an archive");
+    extract_from(&release.join("data.tar.zst"), name)
+}
+
+/// Unpacks the folder `name` of an archive.
+pub fn extract_from(archive: &Path, name: &str) -> TempDir {
+    let archive = File::open(archive).expect("an archive");
     let archive = zstd::decode_all(archive).expect("compressed with zstd");
     let directory = directory();
     let mut tar = Command::new("tar");

@@ -9,6 +9,7 @@ use clap::{ArgGroup, Args, value_parser};
 use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value, json};
 
+use super::verify::verify;
 use crate::backup::{self, Period, Repository, SaveOptions, Schedule, ScheduleEvent, Summary};
 use crate::cli::input::confirmation::confirm;
 use crate::cli::input::duration;
@@ -48,7 +49,7 @@ pub struct Backup {
     /// List the backups and the times that can be restored instead
     #[arg(long, group = "instead")]
     list: bool,
-    /// Read all backups and check their checksums instead
+    /// Check the checksums of all backups, and start their resident machines, instead
     #[arg(long, group = "instead")]
     verify: bool,
     /// Delete this backup instead, as --list names it
@@ -245,16 +246,6 @@ fn period_json(period: &Period) -> Value {
         "from": backup::timestamp(period.from_ms),
         "until": backup::timestamp(period.until_ms),
     })
-}
-
-async fn verify(global: &Global, repository: &Repository) -> anyhow::Result<()> {
-    let (inventory, location) = (repository.inventory().await?, repository.location());
-    let is_empty = inventory.backups.is_empty() && inventory.unreadable.is_empty();
-    anyhow::ensure!(!is_empty, "there is no backup in {location}");
-    let errors: Vec<String> =
-        repository.verify(&progress(global)).await?.iter().map(ToString::to_string).collect();
-    anyhow::ensure!(errors.is_empty(), errors.join("\n"));
-    global.print(json!({ "intact": true }), format_args!("all backups are intact in {location}"))
 }
 
 /// Options of `serve` for scheduled backups.

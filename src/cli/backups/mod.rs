@@ -1,8 +1,12 @@
 //! The commands `backup`, `restore` and `recover`: save a cluster and bring it back.
 //!
-//! `restore_preview` finds the messages that a restore loses or repeats.
+//! `restore_preview` finds the messages that a restore loses or repeats. `resident_trial` starts resident
+//! machines from their snapshots, for `verify` and for the `corrections` of a restore.
 
 pub(super) mod backup;
+mod corrections;
 pub(super) mod recover;
+mod resident_trial;
 pub(super) mod restore;
 pub(super) mod restore_preview;
+mod verify;

@@ -9,6 +9,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::backup::{cluster_id, progress, warn};
+use super::corrections;
 use super::restore_preview::preview;
 use crate::backup::{self, Repository, RestoreOptions, RestorePlan, RestorePoint, Restored};
 use crate::catalog;
@@ -27,7 +28,8 @@ use crate::wasm::compile::CompileLimits;
         machine is paused. If messages between machines would be lost or repeated, the command says so \
         first, and asks on a terminal.\n\nExamples:\n  statehouse restore \
         /var/backups/statehouse --data-dir /var/lib/statehouse --name a\n  statehouse restore \
-        s3://backups/production --machine kv --as kv-before --to 2026-12-24T18:30:00Z"
+        s3://backups/production --machine kv --as kv-before --to 2026-12-24T18:30:00Z\n  statehouse restore \
+        /var/backups/statehouse --machine list --module corrected.wasm"
 )]
 pub struct Restore {
     /// Where the backups are
@@ -51,6 +53,13 @@ pub struct Restore {
     /// Give the machine this name
     #[arg(long = "as", value_name = "NAME", requires = "machine")]
     new_name: Option<String>,
+    /// Let this corrected module read the snapshot of a resident machine, and replace its module; can be
+    /// repeated. With --machine, the file alone is enough
+    #[arg(long = "module", value_name = "NAME=FILE")]
+    modules: Vec<String>,
+    /// Restore a resident machine even if it then saves much less than it has read
+    #[arg(long)]
+    accept_data_loss: bool,
     /// Let sessions and watches continue; only right if nothing was written after the backup
     #[arg(long)]
     keep_history: bool,
@@ -60,7 +69,7 @@ pub struct Restore {
     /// Name of the new cluster's first node [default: node-1]
     #[arg(long, value_name = "NAME", requires = "data_dir", value_parser = serve::node_name)]
     name: Option<String>,
-    /// Only show which messages between machines would be lost or repeated
+    /// Only try the resident machines, and show which messages between machines would be lost or repeated
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
     /// Do not ask
@@ -103,6 +112,8 @@ impl Restore {
     ) -> anyhow::Result<()> {
         self.data_dir.as_deref().map_or(Ok(()), check_unused)?;
         let mut plan = RestorePlan::new(repository, options).await?;
+        plan.accepts_data_loss = self.accept_data_loss;
+        corrections::add(&mut plan, &self.modules, options.machine.as_ref()).await?;
         let mut running = None;
         if self.data_dir.is_none() {
             let client = global.client()?;
@@ -113,6 +124,7 @@ impl Restore {
             }
             running = Some((client, present));
         }
+        corrections::check_needed(&mut plan, &progress(global)).await?;
         let effects = preview(&mut plan, running.as_ref(), &progress(global)).await?;
         if self.dry_run {
             return print_preview(global, &plan, &effects);

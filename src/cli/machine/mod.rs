@@ -205,6 +205,9 @@ pub enum Machine {
         /// The file, or - for standard input
         #[arg(value_name = "FILE|-")]
         file: PathBuf,
+        /// Give the rows to this module instead of the exported one, unchanged and without an upgrade
+        #[arg(long, value_name = "DIGEST|FILE")]
+        module: Option<String>,
     },
     Delete(DeleteCommand),
 }
@@ -260,8 +263,8 @@ impl Machine {
                 explain::show(global, &explanation, &Names::of(&client).await?)
             }
             Machine::Export { name, no_trailer } => rows::export(&client, &name, !no_trailer).await,
-            Machine::Import { name, file } => {
-                rows::import(&client, &name, &file, global.json).await?;
+            Machine::Import { name, file, module } => {
+                rows::import(&client, &name, &file, module.as_deref(), global.json).await?;
                 Box::pin(Machine::Show { name }.run(global)).await
             }
             Machine::Delete(command) => command.run(global, &client).await,

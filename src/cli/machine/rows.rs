@@ -96,7 +96,13 @@ pub async fn export(client: &Client, name: &str, has_trailer: bool) -> anyhow::R
 }
 
 /// Creates a machine from the lines of an export. Sends nothing unless all lines are valid.
-pub async fn import(client: &Client, name: &str, file: &Path, as_json: bool) -> anyhow::Result<()> {
+pub async fn import(
+    client: &Client,
+    name: &str,
+    file: &Path,
+    other_module: Option<&str>,
+    as_json: bool,
+) -> anyhow::Result<()> {
     let shown = file.display().to_string();
     let lines = match &*shown {
         "-" => JsonLines::new(std::io::stdin(), "standard input"),
@@ -104,8 +110,14 @@ pub async fn import(client: &Client, name: &str, file: &Path, as_json: bool) -> 
     };
     let mut lines = ExportLines::new(lines, "machine");
     let header = lines.header_with(header)?;
-    let (module, head, record) =
+    let (mut module, mut head, record) =
         header.ok_or_else(|| Usage("the input is empty: give the output of `machine export`".into()))?;
+    if let Some(other) = other_module {
+        module = super::resolve(client, other).await?.parse().map_err(|_| {
+            Usage(format!("--module {other} cannot take the rows of an export: give a file or a digest"))
+        })?;
+        head.module = Some(module);
+    }
     check_module(client, module).await?;
     // An export has no seed. It goes with the rows, so that no interruption leaves the machine without one.
     let has_seed = client.status().await?.cluster_version >= ClusterVersion::SECRET_SEEDS;

@@ -9,7 +9,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 
 use super::cut::has_deleted;
-use super::repository::{Inventory, REQUESTS_MAX, Repository, SegmentName, coverage_object};
+use super::repository::{Inventory, REQUESTS_MAX, Repository, SegmentName, coverage_object, encode_segment};
 use super::save::{SaveOptions, wanted};
 use super::schedule::{OnEvent, ScheduleEvent};
 use super::{BackupEndpoint, ExportStep, HELD_LOGS_MAX, LOG_BYTES_MAX, PIECE_BYTES};
@@ -156,10 +156,9 @@ impl<'a, C: BackupEndpoint> Archiver<'a, C> {
             let saved = state.head()?.index.0;
             let log = match before.get(&state.group) {
                 Some(log) if log.saved == saved => ArchivedLog { machine, ..*log },
-                Some(log) => ArchivedLog { machine, saved, bytes: 0, ..*log },
-                None => {
-                    ArchivedLog { machine, saved, last: saved, bytes: 0, is_expected: backup.archives_log }
-                }
+                Some(log) if log.saved < saved => ArchivedLog { machine, saved, bytes: 0, ..*log },
+                // The last good snapshot of a machine that cannot be saved may be older on another replica.
+                _ => ArchivedLog { machine, saved, last: saved, bytes: 0, is_expected: backup.archives_log },
             };
             self.logs.insert(state.group, log);
         }
@@ -300,7 +299,7 @@ impl ArchivedLog {
                 break;
             };
             let name = SegmentName { cluster, group, first: self.last + 1, last, is_tail: false };
-            route.repository.objects.put(&name.object(), segment.encode_to_vec().into()).await?;
+            route.repository.objects.put(&name.object(), encode_segment(&segment, &read.head)).await?;
             (self.last, self.bytes) = (last, self.bytes + segment.encoded_len() as u64);
             end = end.min(read.applied);
             // Nodes of release 0.2.0 do not send the applied index.

@@ -27,6 +27,19 @@ pub(super) struct Cut {
     /// Changes whenever the cluster deletes a machine, also one that no backup has seen. 0 if it is unknown.
     #[prost(uint64, tag = "4")]
     pub deletion_mark: u64,
+    /// The resident machines whose tail takes the place of a new snapshot: by group, the applied state that
+    /// could not be saved.
+    #[prost(btree_map = "uint64, bytes", tag = "5")]
+    pub unsaved: BTreeMap<u64, Vec<u8>>,
+}
+
+impl Cut {
+    /// Removes the entries of a group.
+    pub fn forget(&mut self, group: u64) {
+        self.indexes.remove(&group);
+        self.tails.retain(|tail| tail.group != group);
+        self.unsaved.remove(&group);
+    }
 }
 
 /// Whether a machine is known to have been deleted between two marks.

@@ -13,10 +13,13 @@
 //! - `cut`: consistent cuts; `tails`: adds one to a backup; `host_rows`: reads the references in a state
 //! - `selection`: chooses the backup for a restore; `plan`: and the end of each log; `restore`: brings it
 //!   back; `known_indexes`: shows whether it reaches the requested time; `bindings`: restores hooks and sites
+//! - `unsaved`: backs up a resident machine that cannot be saved; `corrections`: restores one with another
+//!   module
 
 mod archive;
 mod bindings;
 mod chunks;
+mod corrections;
 mod coverage;
 mod cut;
 mod host_rows;
@@ -35,9 +38,12 @@ mod store;
 mod tails;
 #[cfg(test)]
 mod tests;
+mod unsaved;
 mod verify;
 
 pub(crate) use self::archive::DELETION_WAIT;
+pub use self::corrections::Correction;
+pub(crate) use self::corrections::ResidentOptions;
 pub use self::coverage::Period;
 pub use self::plan::RestorePlan;
 pub use self::repository::Repository;
@@ -45,6 +51,7 @@ pub use self::restore::{Restored, RestoredMachine, restore};
 pub use self::save::{SaveOptions, Summary, save};
 pub use self::schedule::{Schedule, ScheduleEvent};
 pub use self::selection::{RestoreOptions, RestorePoint};
+pub(crate) use self::unsaved::LAST_GOOD_SNAPSHOT;
 pub use crate::messages::backup as messages;
 pub use crate::messages::backup_steps::{BackupEndpoint, ExportStep, ImportStep, STEP_BYTES_MAX, timestamp};
 

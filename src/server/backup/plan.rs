@@ -3,18 +3,19 @@
 //! Promises: a restore that may not reach the requested moment fails, or has a warning with the times that
 //! the backups cover.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 
 use super::archive::{CLOCK_STEP_MS, DELETION_WAIT};
+use super::corrections::{Correction, ReplayFacts};
 use super::coverage::SegmentIndex;
 use super::cut::{Cut, Dependency, lower_around_unsaved, lower_to_cut};
 use super::host_rows::HostRows;
 use super::known_indexes::KnownIndexes;
-use super::repository::{Inventory, REQUESTS_MAX, Repository, SegmentName};
+use super::repository::{Inventory, REQUESTS_MAX, Repository, SegmentName, hash_in};
 use super::selection::{RestoreOptions, RestorePoint};
 use super::{SeenIds, timestamp};
 use crate::error::Error;
@@ -41,6 +42,8 @@ pub struct RestorePlan<'a> {
     pub warnings: Vec<String>,
     /// Whether the machines are known to form a consistent cut.
     pub is_consistent: bool,
+    /// Whether a resident guest may save less after the restore than it has read.
+    pub accepts_data_loss: bool,
 }
 
 /// How far a machine will be restored.
@@ -66,6 +69,9 @@ pub struct MachinePlan {
     untraced_senders: HashSet<String>,
     /// The index and the time of the first entry after the time that the archive covers.
     first_uncovered: Option<(u64, u64)>,
+    /// The module that stands in for that of its snapshot.
+    pub(super) correction: Option<Correction>,
+    pub(super) facts: ReplayFacts,
 }
 
 impl MachinePlan {
@@ -93,17 +99,7 @@ impl<'a> RestorePlan<'a> {
         let cut = inventory.cuts.get(&backup.id());
         // The cut of an interim backup needs the archived log.
         let cut = cut.filter(|_| !(backup.interim && matches!(options.point, RestorePoint::Backup(_))));
-        let planner = &RestorePlanner {
-            repository,
-            options,
-            inventory,
-            backup,
-            segments,
-            cut,
-            tails: SegmentIndex::new(cut.map(|cut| cut.tails.clone()).unwrap_or_default()),
-            coverage: inventory.coverage.get(&backup.id()),
-            known: KnownIndexes::new(inventory, backup, limits(&options.point).1),
-        };
+        let planner = &RestorePlanner::new(repository, options, (inventory, segments), backup, cut);
         let plans = stream::iter(options.machines_of(backup)).map(|machine| planner.machine(machine));
         let mut machines: Vec<_> = plans.buffered(REQUESTS_MAX).boxed().try_collect().await?;
         let errors = inventory.errors().cloned().chain(backup.check_complete().err());
@@ -116,14 +112,104 @@ impl<'a> RestorePlan<'a> {
             warnings.extend(planner.lower(&mut machines, later));
         }
         Ok(RestorePlan {
-            repository,
-            options,
             backup: backup.clone(),
-            modules: inventory.backups.iter().flat_map(|backup| backup.modules.clone()).collect(),
             is_consistent: machines.len() <= 1 || planner.starts_from_cut(),
             machines,
             warnings,
+            ..RestorePlan::empty(repository, options, inventory)
         })
+    }
+
+    fn empty(repository: &'a Repository, options: &'a RestoreOptions, inventory: &Inventory) -> Self {
+        RestorePlan {
+            repository,
+            options,
+            backup: Manifest::default(),
+            modules: inventory.backups.iter().flat_map(|backup| backup.modules.clone()).collect(),
+            machines: Vec::new(),
+            warnings: Vec::new(),
+            is_consistent: false,
+            accepts_data_loss: false,
+        }
+    }
+
+    /// Plans each distinct state in a repository whose module passes a test, with the longest tail that any
+    /// backup has for it. Also returns the ids of the backups with each state. Names may repeat, so the
+    /// machines can be restored only one at a time.
+    pub async fn of_distinct_states(
+        repository: &'a Repository,
+        options: &'a RestoreOptions,
+        test: fn(&[u8]) -> bool,
+    ) -> Result<(Self, Vec<Vec<String>>), Error> {
+        let (inventory, segments) = &repository.survey().await?;
+        let mut plan = RestorePlan::empty(repository, options, inventory);
+        let mut passes = HashMap::new();
+        let mut states = BTreeMap::<_, Vec<_>>::new();
+        for backup in &inventory.backups {
+            for machine in &backup.machines {
+                if plan.module_passes(machine, test, &mut passes).await? {
+                    let checksum = machine.state.as_ref().map(|state| &state.checksum);
+                    let identity = (&machine.name, backup.cluster, machine.group, &machine.head, checksum);
+                    states.entry(identity).or_default().push((backup, machine));
+                }
+            }
+        }
+        let cut_of = |backup: &Manifest| inventory.cuts.get(&backup.id());
+        let mut ids = Vec::new();
+        for holders in states.values() {
+            let longest = holders.iter().max_by_key(|(backup, machine)| {
+                cut_of(backup).and_then(|cut| cut.indexes.get(&machine.group))
+            });
+            let Some(&(backup, machine)) = longest else { continue };
+            let options = RestoreOptions { point: RestorePoint::Backup(backup.id()), ..options.clone() };
+            let planner =
+                RestorePlanner::new(repository, &options, (inventory, segments), backup, cut_of(backup));
+            plan.machines.push(planner.machine(machine.clone()).await?);
+            ids.push(holders.iter().map(|(backup, _)| backup.id()).collect());
+        }
+        Ok((plan, ids))
+    }
+
+    /// The positions of the machines whose saved module passes a test. A module that cannot be read does not:
+    /// the restore reports that, unless the cluster has the module.
+    pub async fn positions_with(&self, test: fn(&[u8]) -> bool) -> Vec<usize> {
+        let mut passes = HashMap::new();
+        let mut positions = Vec::new();
+        for (position, machine) in self.machines.iter().enumerate() {
+            if self.module_passes(&machine.saved, test, &mut passes).await.unwrap_or(false) {
+                positions.push(position);
+            }
+        }
+        positions
+    }
+
+    /// Whether the module in the saved state of the machine at a position passes a test.
+    pub async fn saved_module_passes(&self, position: usize, test: fn(&[u8]) -> bool) -> Result<bool, Error> {
+        self.module_passes(&self.machines[position].saved, test, &mut HashMap::new()).await
+    }
+
+    /// Whether the module of a state passes a test. Each module is read once for the results in `known`.
+    async fn module_passes(
+        &self,
+        machine: &SavedMachine,
+        test: fn(&[u8]) -> bool,
+        known: &mut HashMap<Digest, Result<bool, Error>>,
+    ) -> Result<bool, Error> {
+        let Some(digest) = machine.head()?.module else { return Ok(false) };
+        if let Some(passes) = known.get(&digest) {
+            return passes.clone();
+        }
+        let passes = self.component(digest).await.map(|component| component.is_some_and(|it| test(&it)));
+        known.insert(digest, passes.clone());
+        passes
+    }
+
+    /// The bytes of a module, if a backup has it.
+    async fn component(&self, digest: Digest) -> Result<Option<Vec<u8>>, Error> {
+        let module = self.modules.iter().rfind(|module| module.digest[..] == digest.0[..]);
+        let Some(content) = module.and_then(|module| module.component.as_ref()) else { return Ok(None) };
+        let chunks: Vec<Bytes> = self.repository.read(content).try_collect().await?;
+        Ok(Some(chunks.concat()))
     }
 
     /// The accounts in the saved state of a machine, without its log.
@@ -138,10 +224,7 @@ impl<'a> RestorePlan<'a> {
         let mut digests = machine.upgrades.clone();
         digests.extend(machine.saved.head()?.module);
         for digest in digests {
-            let module = self.modules.iter().rfind(|module| module.digest[..] == digest.0[..]);
-            let Some(content) = module.and_then(|module| module.component.as_ref()) else { continue };
-            let chunks: Vec<Bytes> = self.repository.read(content).try_collect().await?;
-            if test(&chunks.concat()) {
+            if self.component(digest).await?.is_some_and(|component| test(&component)) {
                 return Ok(true);
             }
         }
@@ -239,7 +322,27 @@ struct RestorePlanner<'a> {
     known: KnownIndexes,
 }
 
-impl RestorePlanner<'_> {
+impl<'a> RestorePlanner<'a> {
+    fn new(
+        repository: &'a Repository,
+        options: &'a RestoreOptions,
+        (inventory, segments): (&'a Inventory, &'a SegmentIndex),
+        backup: &'a Manifest,
+        cut: Option<&'a Cut>,
+    ) -> Self {
+        RestorePlanner {
+            repository,
+            options,
+            inventory,
+            backup,
+            segments,
+            cut,
+            tails: SegmentIndex::new(cut.map(|cut| cut.tails.clone()).unwrap_or_default()),
+            coverage: inventory.coverage.get(&backup.id()),
+            known: KnownIndexes::new(inventory, backup, limits(&options.point).1),
+        }
+    }
+
     /// Follows the log of a machine to the restore point, and at least to the cut of the backup.
     async fn machine(&self, saved: SavedMachine) -> Result<MachinePlan, Error> {
         let (cluster, group, applied_state) = (self.backup.cluster, saved.group, saved.head()?);
@@ -247,12 +350,18 @@ impl RestorePlanner<'_> {
         let least = self.cut.and_then(|cut| cut.indexes.get(&group).copied()).unwrap_or(end);
         let (mut index_max, time_ms_max) = limits(&self.options.point);
         let mut names = self.tails.of(cluster, group).to_vec();
-        match self.options.point {
-            RestorePoint::Backup(_) => index_max = least,
-            _ => names.extend(self.segments.of(cluster, group)),
+        let is_exact = matches!(self.options.point, RestorePoint::Backup(_));
+        if is_exact {
+            index_max = least;
+        }
+        // The cut of an interim backup needs the archived log.
+        if !is_exact || self.backup.interim {
+            names.extend(self.segments.of(cluster, group));
         }
         names.sort_by_key(|name| name.first);
         let mut plan = MachinePlan { saved, end, time_ms, ..MachinePlan::default() };
+        let unsaved = self.cut.and_then(|cut| cut.unsaved.get(&group));
+        plan.facts.stored_hashes.extend(unsaved.and_then(|head| hash_in(head)));
         let (mut is_reached, mut included) = (end == index_max, least);
         for (position, &name) in names.iter().enumerate() {
             if is_reached || !(name.first..=name.last).contains(&(plan.end + 1)) {
@@ -260,7 +369,9 @@ impl RestorePlanner<'_> {
             }
             plan.segments.push(name);
             let known = (plan.end + 1 - name.first) as usize;
-            for entry in self.repository.segment(name).await?.entries.into_iter().skip(known) {
+            let (segment, hash) = self.repository.segment_with_hash(name).await?;
+            plan.facts.stored_hashes.extend(hash);
+            for entry in segment.entries.into_iter().skip(known) {
                 let (batch, wall_ms) = read_entry(&entry)?;
                 if wall_ms > time_ms_max && entry.index > included {
                     included = self.last_index_by(time_ms_max, &names[position..]).await;
@@ -273,6 +384,7 @@ impl RestorePlanner<'_> {
                 is_reached = plan.end == index_max;
                 plan.note_participants(&batch);
                 plan.upgrades.extend(batch.upgrade());
+                plan.facts.note(entry.index, &batch);
                 if entry.index > least {
                     self.note_dependencies(&mut plan, &batch);
                 }

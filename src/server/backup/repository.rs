@@ -5,7 +5,7 @@
 //! | `backups/ID.manifest` | a [`Manifest`] with its [`Cut`], written last |
 //! | `backups/ID.coverage` | its [`Coverage`], rewritten as long as the archived log continues it |
 //! | `chunks/HH/HASH` | a part of a state or a component, which backups share |
-//! | `log/CLUSTER-GROUP/FIRST-LAST` | a [`LogSegment`] with the entries of these indexes |
+//! | `log/CLUSTER-GROUP/FIRST-LAST` | a [`LogSegment`] of these indexes, perhaps with a hash |
 //! | `tails/CLUSTER-GROUP/FIRST-LAST` | the same, for a cut |
 //! | `locks/NAME/HOLDER`, `backups/HOLDER.reader` | see `lock` |
 //!
@@ -21,6 +21,7 @@ use prost::Message;
 use super::cut::{Cut, decode_manifest};
 use super::store::Objects;
 use crate::error::Error;
+use crate::machine::batch::{AppliedState, HashCheck};
 use crate::messages::backup::{Content, Coverage, LogSegment, Manifest};
 
 /// Requests to the store that run at the same time.
@@ -98,6 +99,29 @@ impl SegmentName {
         };
         (name.object() == object).then_some(name)
     }
+}
+
+/// A further field of an archived segment. [`LogSegment`] is released, and cannot gain one.
+#[derive(Clone, PartialEq, Message)]
+struct HashField {
+    /// The machine's hash after the last entry.
+    #[prost(message, optional, tag = "1000")]
+    hash: Option<HashCheck>,
+}
+
+/// Encodes a segment, with the hash of the applied state `head` if that follows its last entry.
+pub(super) fn encode_segment(segment: &LogSegment, head: &[u8]) -> Bytes {
+    let last = segment.entries.last().map(|entry| entry.index);
+    let hash = hash_in(head).filter(|hash| Some(hash.index) == last);
+    let mut encoded = segment.encode_to_vec();
+    encoded.extend(HashField { hash }.encode_to_vec());
+    encoded.into()
+}
+
+/// The index and the hash of an encoded applied state. Nodes up to release 0.5.0 send none with a segment.
+pub(super) fn hash_in(head: &[u8]) -> Option<HashCheck> {
+    let applied_state = AppliedState::decode(head).ok()?;
+    Some(HashCheck { index: applied_state.index.0, hash: applied_state.hash.0.to_vec() })
 }
 
 pub(super) fn chunk_object(hash: &[u8]) -> String {
@@ -221,9 +245,19 @@ impl Repository {
     }
 
     pub(super) async fn segment(&self, name: SegmentName) -> Result<LogSegment, Error> {
-        let segment: LogSegment = self.message(name.object(), LogSegment::decode).await?;
+        Ok(self.segment_with_hash(name).await?.0)
+    }
+
+    /// A segment, and the machine's hash after it if that was stored.
+    pub(super) async fn segment_with_hash(
+        &self,
+        name: SegmentName,
+    ) -> Result<(LogSegment, Option<HashCheck>), Error> {
+        let decode: Decoder<_> =
+            |stored| Ok((LogSegment::decode(stored.clone())?, HashField::decode(stored)?));
+        let (segment, HashField { hash }) = self.message(name.object(), decode).await?;
         let is_as_named = segment.entries.iter().map(|entry| entry.index).eq(name.first..=name.last);
-        if is_as_named { Ok(segment) } else { Err(self.objects.damaged(&name.object())) }
+        if is_as_named { Ok((segment, hash)) } else { Err(self.objects.damaged(&name.object())) }
     }
 
     async fn message<M>(&self, name: String, decode: Decoder<M>) -> Result<M, Error> {

@@ -8,6 +8,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 use tokio::sync::{Mutex, Semaphore};
 
+use super::corrections::Correction;
 use super::host_rows::HostRows;
 use super::plan::{MachinePlan, RestorePlan, listed, read_entry};
 use super::repository::Repository;
@@ -66,6 +67,7 @@ pub async fn restore(
 ) -> Result<Restored, Error> {
     let work = async {
         let mut plan = RestorePlan::new(repository, options).await?;
+        plan.warn_of_unchecked_replays()?;
         plan.skip_ids_seen_in(cluster).await?;
         plan.restore(cluster, progress).await
     };
@@ -93,6 +95,7 @@ impl RestorePlan<'_> {
     /// Fails unless the machines can be added to a cluster with this description.
     pub fn check_fits(&self, present: &Manifest) -> Result<(), Error> {
         check_version(self.backup.cluster_version, present.cluster_version)?;
+        self.check_corrections(present.cluster_version)?;
         let taken: HashSet<&String> = present.machines.iter().map(|machine| &machine.name).collect();
         let names = self.machines.iter().map(|machine| machine.saved.name.clone());
         let (names, missing): (Vec<String>, Vec<String>) = names.partition(|name| taken.contains(name));
@@ -287,8 +290,13 @@ impl<'a, C: BackupEndpoint> Restorer<'a, C> {
         if let Some(module) = applied_state.module {
             self.module(&module.0).await?;
         }
-        let request =
-            RestoreMachine { machine: Some(machine.clone()), keep_history: self.plan.options.keep_history };
+        if let Some(correction) = &plan.correction {
+            self.correction(correction).await?;
+        }
+        let request = RestoreMachine {
+            machine: Some(plan.request(self.plan.accepts_data_loss)),
+            keep_history: self.plan.options.keep_history,
+        };
         let mut cursor = self.cluster.import(ImportStep::Machine(request)).await?.cursor.unwrap_or_default();
         let mut restored = RestoredMachine {
             name: machine.name.clone(),
@@ -343,6 +351,21 @@ impl<'a, C: BackupEndpoint> Restorer<'a, C> {
             .await;
         self.end(cursor, sent).await?;
         modules.insert(Bytes::copy_from_slice(digest));
+        Ok(())
+    }
+
+    /// Sends a corrected module unless the cluster has it.
+    async fn correction(&self, correction: &Correction) -> Result<(), Error> {
+        let module = correction.module();
+        let digest = module.digest.clone();
+        let mut modules = self.modules.lock().await;
+        if modules.contains(&digest) {
+            return Ok(());
+        }
+        let mut cursor = self.cluster.import(ImportStep::Module(module)).await?.cursor.unwrap_or_default();
+        let sent = self.send(&mut cursor, &correction.label, correction.component.clone()).await;
+        self.end(cursor, sent).await?;
+        modules.insert(digest);
         Ok(())
     }
 

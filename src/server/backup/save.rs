@@ -1,10 +1,11 @@
 //! Takes a backup: reads the machines and modules that have changed, and writes a manifest.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 
 use super::archive::CLOCK_STEP_MS;
 use super::chunks::{ChunkWriter, PENDING_BYTES_MAX};
@@ -13,9 +14,10 @@ use super::host_rows::HostRows;
 use super::lock::{self, locked};
 use super::repository::{Repository, chunks_of, manifest_object};
 use super::tails::{NeededEntries, TailWriter};
+use super::unsaved::Unsaved;
 use super::{BackupEndpoint, ExportStep, OnProgress, describe, describe_marked};
 use crate::error::Error;
-use crate::id::ClusterVersion;
+use crate::id::{ClusterVersion, Digest};
 use crate::messages::backup::{
     Content, Cursor, Manifest, ReadMachine, SavedMachine, SavedModule, StepResponse,
 };
@@ -98,19 +100,19 @@ pub(super) async fn save_for(
             intact = chunks_of(std::slice::from_ref(&before));
             intact.retain(|hash| listed.contains(hash) && !damaged.contains(hash));
         }
-        let (chunks, has_bulk_steps) =
-            (ChunkWriter::new(repository, progress, listed, intact), manifest.has_bulk_steps());
-        let (needed, large) = (NeededEntries::new(manifest.cluster), Default::default());
-        let saver = Saver { cluster, holder, log, progress, chunks, has_bulk_steps, large, needed };
         manifest.interim = matches!(log, LogUse::Interim(_));
         let (former_cut, mut cut) = (inventory.cuts.remove(&before.id()), None);
         let former_mark = former_cut.as_ref().map_or(0, |cut| cut.deletion_mark);
         let has_accounts = ClusterVersion(manifest.cluster_version) >= ClusterVersion::ACCOUNTS;
         // An interim backup keeps earlier states, which it cannot bring to a cut unless they had one.
-        if has_accounts && manifest.only.is_empty() && (former_cut.is_some() || !manifest.interim) {
-            let writer = TailWriter { saver: &saver, repository, held: Default::default() };
-            let saved = writer.save(&mut manifest, &before, former_cut.unwrap_or_default()).await?;
-            cut = Some(Cut { deletion_mark, ..saved });
+        let stores_tails =
+            has_accounts && (former_cut.is_some() || !manifest.interim || !manifest.only.is_empty());
+        let chunks = ChunkWriter::new(repository, progress, listed, intact);
+        let saver = Saver::new(cluster, &manifest, context, chunks, stores_tails, progress);
+        if stores_tails {
+            let writer = TailWriter::new(&saver, repository, former_cut.unwrap_or_default());
+            cut = writer.save(&mut manifest, &before).await?.map(|saved| Cut { deletion_mark, ..saved });
+            warnings.extend(saver.unsaved_warnings(&manifest)?);
         } else {
             saver.machines(&mut manifest, &before).await?;
         }
@@ -164,6 +166,12 @@ pub(super) struct Saver<'a, C> {
     pub log: LogUse<'a>,
     /// The entries on which the copied states depend. Those of an unchanged state precede the backup.
     pub needed: NeededEntries,
+    /// Whether the backup can have entries after its states.
+    pub stores_tails: bool,
+    /// The resident machines whose last good snapshot was copied, by group.
+    pub unsaved: Mutex<BTreeMap<u64, Unsaved>>,
+    /// The modules that the tails name.
+    pub logged_modules: Mutex<BTreeSet<Digest>>,
     progress: OnProgress<'a>,
     chunks: ChunkWriter<'a>,
     has_bulk_steps: bool,
@@ -177,7 +185,30 @@ pub(super) enum SaveError {
     Write(Error),
 }
 
-impl<C: BackupEndpoint> Saver<'_, C> {
+impl<'a, C: BackupEndpoint> Saver<'a, C> {
+    fn new(
+        cluster: &'a C,
+        manifest: &Manifest,
+        context: SaveContext<'a>,
+        chunks: ChunkWriter<'a>,
+        stores_tails: bool,
+        progress: OnProgress<'a>,
+    ) -> Self {
+        Saver {
+            cluster,
+            holder: context.holder,
+            log: context.log,
+            needed: NeededEntries::new(manifest.cluster),
+            stores_tails,
+            unsaved: Mutex::default(),
+            logged_modules: Mutex::default(),
+            progress,
+            chunks,
+            has_bulk_steps: manifest.has_bulk_steps(),
+            large: tokio::sync::Mutex::default(),
+        }
+    }
+
     pub async fn machines(&self, manifest: &mut Manifest, before: &Manifest) -> Result<(), Error> {
         let former: &HashMap<_, _> =
             &before.machines.iter().map(|machine| (machine.group, machine)).collect();
@@ -246,7 +277,14 @@ impl<C: BackupEndpoint> Saver<'_, C> {
         let mut _large = None;
         if opened.head.is_empty() {
             _large = Some(self.large.lock().await);
-            opened = open(false).await.map_err(SaveError::Read)?;
+            opened = match open(false).await {
+                Ok(opened) => {
+                    self.unsaved.lock().remove(&machine.group);
+                    opened
+                }
+                Err(Error::Guest(why)) => self.open_last_good(machine.group, why).await?,
+                Err(why) => return Err(SaveError::Read(why)),
+            };
         }
         let mut rows = HostRows::default();
         rows.feed(&opened.data);
@@ -271,7 +309,7 @@ impl<C: BackupEndpoint> Saver<'_, C> {
         let present = describe(self.cluster).await?;
         (manifest.modules, manifest.wall_ms) = (present.modules, present.wall_ms);
         if !manifest.only.is_empty() && matches!(self.log, LogUse::None) {
-            let mut used = BTreeSet::new();
+            let mut used = BTreeSet::from_iter(self.logged_modules.lock().iter().map(|it| it.0.to_vec()));
             for machine in &manifest.machines {
                 used.extend(machine.head()?.module.map(|module| module.0.to_vec()));
                 used.append(&mut HostRows::read(repository, machine).await?.rollback_modules()?);
@@ -291,7 +329,7 @@ impl<C: BackupEndpoint> Saver<'_, C> {
     }
 
     /// Whether the repository still has all chunks of a content, undamaged.
-    async fn has(&self, content: &Option<Content>) -> bool {
+    pub async fn has(&self, content: &Option<Content>) -> bool {
         let Some(Content { chunks, .. }) = content else { return false };
         let _large = if chunks.len() > 1 { Some(self.large.lock().await) } else { None };
         self.chunks.are_intact(chunks).await

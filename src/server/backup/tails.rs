@@ -40,11 +40,13 @@ pub(super) struct NeededEntries {
     cluster: u64,
     /// The last index, by group.
     indexes: Mutex<BTreeMap<u64, u64>>,
+    /// The groups whose tails must begin again, because their states may be earlier ones now.
+    rewound: Mutex<BTreeSet<u64>>,
 }
 
 impl NeededEntries {
     pub fn new(cluster: u64) -> NeededEntries {
-        NeededEntries { cluster, indexes: Mutex::default() }
+        NeededEntries { cluster, indexes: Mutex::default(), rewound: Mutex::default() }
     }
 
     /// Adds entries. A restored state also names those of its former cluster.
@@ -56,6 +58,12 @@ impl NeededEntries {
         }
     }
 
+    /// Adds all entries from a group's new state up to `index`.
+    pub fn begin_again(&self, group: u64, index: u64) {
+        self.rewound.lock().insert(group);
+        self.add(std::iter::once(LogPoint { cluster: self.cluster, group, index }));
+    }
+
     fn take(&self) -> BTreeMap<u64, u64> {
         std::mem::take(&mut self.indexes.lock())
     }
@@ -63,31 +71,49 @@ impl NeededEntries {
 
 /// Saves the machines of a cluster with the tails of their logs.
 pub(super) struct TailWriter<'a, C> {
-    pub saver: &'a Saver<'a, C>,
-    pub repository: &'a Repository,
+    saver: &'a Saver<'a, C>,
+    repository: &'a Repository,
+    /// The cut of the backup before this one.
+    former: Cut,
     /// The groups whose logs the nodes keep for this backup.
-    pub held: Mutex<BTreeSet<u64>>,
+    held: Mutex<BTreeSet<u64>>,
 }
 
-impl<C: BackupEndpoint> TailWriter<'_, C> {
-    /// Saves the machines of a manifest. `former` is the cut of the backup `before` it.
-    pub async fn save(&self, manifest: &mut Manifest, before: &Manifest, former: Cut) -> Result<Cut, Error> {
+impl<'a, C: BackupEndpoint> TailWriter<'a, C> {
+    pub fn new(saver: &'a Saver<'a, C>, repository: &'a Repository, former: Cut) -> Self {
+        TailWriter { saver, repository, former, held: Mutex::default() }
+    }
+
+    /// Saves the machines of a manifest. A backup of one machine has a cut only if it needs a tail.
+    pub async fn save(&self, manifest: &mut Manifest, before: &Manifest) -> Result<Option<Cut>, Error> {
+        let former = &self.former;
         // Machines that needed a tail will most likely need one again.
         self.held.lock().extend(former.indexes.keys());
         self.move_holds(0).await;
         let work = async {
             let mut expected = groups_of(&manifest.machines);
             self.saver.machines(manifest, before).await?;
+            self.held.lock().extend(self.saver.unsaved.lock().keys());
             // An interim backup keeps earlier states, and so their cut.
             let (cut, archived) = match self.saver.log {
                 LogUse::Interim(_) => {
                     expected.extend(groups_of(&before.machines));
-                    (former, self.repository.segments().await?)
+                    (former.clone(), self.repository.segments().await?)
                 }
-                _ => (Cut { deleted: former.deleted, ..Cut::default() }, Vec::new()),
+                _ => (Cut { deleted: former.deleted.clone(), ..Cut::default() }, Vec::new()),
             };
             let missing = &expected - &groups_of(&manifest.machines);
-            self.complete(manifest, cut, missing, &SegmentIndex::new(archived)).await
+            let archive = SegmentIndex::new(archived);
+            let mut cut = match manifest.only.is_empty() {
+                true => self.complete(manifest, cut, missing, &archive).await?,
+                false => self.complete_one(manifest, cut, &archive).await?,
+            };
+            let saved = saved_indexes(manifest)?;
+            let is_needed = |group: &u64, index: u64| saved.get(group).is_some_and(|saved| index > *saved);
+            cut.indexes.retain(|group, index| is_needed(group, *index));
+            cut.tails.retain(|tail| is_needed(&tail.group, tail.last));
+            self.saver.settle_unsaved(manifest, &mut cut, before, former).await;
+            Ok(Some(cut).filter(|cut| manifest.only.is_empty() || !cut.indexes.is_empty()))
         };
         let result = tokio::select! {
             never = self.renew_holds() => match never {},
@@ -140,7 +166,7 @@ impl<C: BackupEndpoint> TailWriter<'_, C> {
                 let count = saves.entry(machine.group).or_default();
                 *count += 1;
                 if *count > SAVES_MAX || round > ROUNDS_MAX {
-                    let why = format!("other machines need its later state, but {}", lacking[&machine.group]);
+                    let why = self.failure(&machine, &lacking[&machine.group]);
                     manifest.failures.insert(machine.name, why);
                 } else if let Some(why) = self.save_again(manifest, &machine).await? {
                     // The next round shows whether it was deleted.
@@ -149,11 +175,31 @@ impl<C: BackupEndpoint> TailWriter<'_, C> {
             }
         }
         cut.deleted = deleted.into_iter().filter(|it| manifest.interim || named.contains(it)).collect();
-        let saved = saved_indexes(manifest)?;
-        let is_needed = |group: &u64, index: u64| saved.get(group).is_some_and(|saved| index > *saved);
-        cut.indexes.retain(|group, index| is_needed(group, *index));
-        cut.tails.retain(|tail| is_needed(&tail.group, tail.last));
         Ok(cut)
+    }
+
+    /// Adds the tail of a backup's only machine, whatever that needs of others.
+    async fn complete_one(
+        &self,
+        manifest: &mut Manifest,
+        mut cut: Cut,
+        archive: &SegmentIndex,
+    ) -> Result<Cut, Error> {
+        let lacking = self.extend(manifest, &mut cut, archive).await?;
+        for machine in &manifest.machines {
+            if let Some(why) = lacking.get(&machine.group) {
+                manifest.failures.insert(machine.name.clone(), self.failure(machine, why));
+            }
+        }
+        Ok(cut)
+    }
+
+    /// The failure of a machine whose needed entries cannot be copied, for the reason `why`.
+    fn failure(&self, machine: &SavedMachine, why: &str) -> String {
+        match self.saver.unsaved.lock().get(&machine.group) {
+            Some(unsaved) => unsaved.failure(why),
+            None => format!("other machines need its later state, but {why}"),
+        }
     }
 
     /// Notes all entries that these machines have applied as needed, without waking idle ones. Returns the
@@ -231,6 +277,9 @@ impl<C: BackupEndpoint> TailWriter<'_, C> {
         archive: &SegmentIndex,
     ) -> Result<BTreeMap<u64, String>, Error> {
         let (saved, mut lacking) = (saved_indexes(manifest)?, BTreeMap::new());
+        std::mem::take(&mut *self.saver.needed.rewound.lock())
+            .into_iter()
+            .for_each(|group| cut.forget(group));
         loop {
             let mut due = Vec::new();
             for (group, last) in self.saver.needed.take() {
@@ -267,31 +316,44 @@ impl<C: BackupEndpoint> TailWriter<'_, C> {
         while first <= span.last {
             let names = archive.of(span.cluster, span.group);
             let archived = names.iter().copied().find(|name| (name.first..=name.last).contains(&first));
-            let read = match archived {
-                Some(name) => self.repository.segment(name).await,
-                None => self.read_log(span.group, first - 1).await,
+            let (stored, mut segment) = match archived {
+                Some(name) => (Some(name), self.repository.segment(name).await.map_err(SaveError::Read)?),
+                None => match self.former_tail(span.group, first).await {
+                    Some((name, segment)) => (Some(name), segment),
+                    None => (None, self.read_log(span.group, first - 1).await.map_err(SaveError::Read)?),
+                },
             };
-            let mut segment = read.map_err(SaveError::Read)?;
             segment.entries.retain(|entry| (first..=span.last).contains(&entry.index));
             bytes += segment.encoded_len() as u64;
             if bytes > LOG_BYTES_MAX {
-                let text = format!("its log grows by more than {LOG_BYTES_MAX} bytes during a backup");
+                let text = format!("the backup would need more than {LOG_BYTES_MAX} bytes of its log");
                 return Err(SaveError::Read(Error::TooLarge(text)));
             }
             for entry in &segment.entries {
                 let batch = Batch::read(entry.batch.clone()).map_err(|why| SaveError::Read(why.into()))?;
                 self.saver.needed.add(batch.operations.iter().filter_map(LogPoint::source_of));
+                self.saver.logged_modules.lock().extend(batch.upgrade());
             }
             let name = SegmentName { first, last: first + segment.entries.len() as u64 - 1, ..span };
-            if archived.is_none() {
-                let stored =
+            tails.extend(stored.filter(|stored| stored.is_tail));
+            if stored.is_none() {
+                let written =
                     self.repository.objects.put(&name.object(), segment.encode_to_vec().into()).await;
-                stored.map_err(SaveError::Write)?;
+                written.map_err(SaveError::Write)?;
                 tails.push(name);
             }
             first = name.last + 1;
         }
         Ok(tails)
+    }
+
+    /// An undamaged segment of the former backup with the entry `index`. The tail of a machine that cannot be
+    /// saved only grows.
+    async fn former_tail(&self, group: u64, index: u64) -> Option<(SegmentName, LogSegment)> {
+        let has_entry =
+            |name: &&SegmentName| name.group == group && (name.first..=name.last).contains(&index);
+        let name = *self.former.tails.iter().find(has_entry)?;
+        Some((name, self.repository.segment(name).await.ok()?))
     }
 
     /// Reads one or more committed entries.
@@ -307,9 +369,8 @@ impl<C: BackupEndpoint> TailWriter<'_, C> {
         Err(Error::Unavailable(format!("its replica has not applied the entry after {after}")))
     }
 
-    /// Differs from that of the schedule, whose archiver moves its holds meanwhile.
     fn holder(&self) -> u64 {
-        !self.saver.holder
+        tail_holder(self.saver.holder)
     }
 
     async fn renew_holds(&self) -> Infallible {
@@ -329,6 +390,12 @@ impl<C: BackupEndpoint> TailWriter<'_, C> {
             }
         }
     }
+}
+
+/// Identifies the holds for tails. They differ from those of the schedule, whose archiver moves its own
+/// meanwhile.
+pub(super) fn tail_holder(holder: u64) -> u64 {
+    !holder
 }
 
 fn groups_of(machines: &[SavedMachine]) -> BTreeSet<u64> {

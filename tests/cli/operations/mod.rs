@@ -17,6 +17,7 @@ mod lagging;
 mod locations;
 mod previews;
 mod recovery;
+mod resident_backups;
 mod supervisors;
 
 use std::path::Path;

@@ -124,6 +124,12 @@ pub fn imports(component: &[u8], interface: &str) -> bool {
     world::by_names(component).is_ok_and(|named| has_import(&named.imports, interface))
 }
 
+/// Whether an accepted component is that of a resident machine.
+#[doc(hidden)]
+pub fn is_resident(component: &[u8]) -> bool {
+    world::by_names(component).is_ok_and(|named| named.world == World::Resident)
+}
+
 /// The properties of a component that its compiled code does not show.
 #[derive(Clone, Copy, Debug)]
 pub struct ComponentTraits {

@@ -9,11 +9,12 @@ use bytes::Bytes;
 use prost::Message;
 use tokio::sync::mpsc;
 
+use super::last_good::LastGood;
 use super::transfers::{PIECES_MAX, Pipe, interrupted};
 use super::{Backups, batch_of};
 use crate::access::{ApplicationChange, BindingAction};
 use crate::backup::rows::{self, END_OF_ROWS};
-use crate::backup::{ExportStep, PIECE_BYTES, SMALL_STATE_BYTES_MAX};
+use crate::backup::{ExportStep, LAST_GOOD_SNAPSHOT, PIECE_BYTES, SMALL_STATE_BYTES_MAX};
 use crate::catalog::created_machines;
 use crate::catalog::{BanChange, IssuerChange};
 use crate::error::{Error, Fault};
@@ -35,7 +36,7 @@ const SEGMENT_BYTES_MAX: usize = 8 << 20;
 const SCRUB_SLICE_BYTES: u64 = 16 << 20;
 
 /// Writes the data of a transfer. Blocks.
-type Producer = Box<dyn FnOnce(&mut dyn Write) -> Result<(), Error> + Send>;
+pub(super) type Producer = Box<dyn FnOnce(&mut dyn Write) -> Result<(), Error> + Send>;
 
 impl Backups {
     /// Takes a step of a backup on this node.
@@ -131,6 +132,9 @@ impl Backups {
         self.router.wait_consistent(&replica, Consistency::Linearizable).await?;
         let applied_state = replica.read_state().applied;
         let archiver = request.hold_log.then_some(request.archiver);
+        if request.unless_head == LAST_GOOD_SNAPSHOT {
+            return self.export_last_good(machine, archiver).await;
+        }
         if let Some(archiver) = archiver {
             context.log_holds.begin(replica.group, archiver, applied_state.index);
             self.share_hold(replica.group, archiver);
@@ -146,6 +150,19 @@ impl Backups {
         let (applied_state, producer) =
             background::run("backup", move || backups.pin_state(&machine)).await??;
         Ok(StepResponse { head: applied_state.encode().into(), ..self.begin_export(producer, archiver)? })
+    }
+
+    /// Begins the export of the last good snapshot of a resident machine that cannot be saved.
+    async fn export_last_good(
+        self: &Arc<Self>,
+        machine: Arc<Machine>,
+        archiver: Option<u64>,
+    ) -> Result<StepResponse, Error> {
+        let backups = self.clone();
+        let LastGood { applied_state, present, producer } =
+            background::run("backup", move || backups.last_good(&machine, archiver)).await??;
+        let begun = self.begin_export(producer, archiver)?;
+        Ok(StepResponse { head: applied_state.encode().into(), data: present.encode().into(), ..begun })
     }
 
     /// Keeps an export from reading known damage, which would stop the node with its intact machines.
@@ -197,7 +214,16 @@ impl Backups {
         };
         resident_snapshots::save(context, &self.registry, open, resident)?;
         let _no_save_meanwhile = resident.saving();
-        let mut snapshot = context.snapshots.read(open.replica.group, resident.saved())?;
+        self.saved_state(open.replica.group, resident.saved())
+    }
+
+    /// Opens the snapshot of a resident machine at an index.
+    pub(super) fn saved_state(
+        &self,
+        group: GroupId,
+        index: Index,
+    ) -> Result<(AppliedState, Producer), Error> {
+        let mut snapshot = self.context.snapshots.read(group, index)?;
         let applied_state = snapshot.header().head;
         let producer = move |out: &mut dyn Write| {
             snapshot
@@ -279,12 +305,11 @@ impl Backups {
                 Error::Unavailable(format!("cannot confirm the end of the log of {name:?}: {why}"))
             })?;
         }
-        self.read_segment(
-            group,
-            after,
-            if request.hold_only { after } else { replica.read_state().applied.index },
-        )
-        .await
+        let applied_state = replica.read_state().applied;
+        let end = if request.hold_only { after } else { applied_state.index };
+        let response = self.read_segment(group, after, end).await?;
+        let head = response.log.as_ref().map(|_| applied_state.encode().into()).unwrap_or_default();
+        Ok(StepResponse { head, ..response })
     }
 
     /// Reads the first of the entries after `after`, up to `applied`.
@@ -313,7 +338,7 @@ impl Backups {
     }
 }
 
-fn not_copied(why: io::Error) -> Fault {
+pub(super) fn not_copied(why: io::Error) -> Fault {
     Fault::new(format!("cannot copy to a backup: {why}"))
 }
 

@@ -15,13 +15,14 @@ use bytes::{Buf, Bytes};
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 
+use super::resident_import::replay_failure;
 use super::transfers::{ANY_OFFSET, PIECES_MAX, Pipe, interrupted};
 use super::{Backups, UNFINISHED_RESTORE, append_gap, batch_of, take_over, with_accounts};
 use crate::access::{
     self, ApplicationChange, BindingAction, Enable, GrantChange, RoleRecord, RulesChange, SECRET_BYTES,
 };
 use crate::backup::rows::END_OF_ROWS;
-use crate::backup::{ImportStep, SeenIds};
+use crate::backup::{ImportStep, ResidentOptions, SeenIds};
 use crate::catalog::{BanChange, Change, Destination, IssuerChange, MachineRecord, ReplicaRecord};
 use crate::entry::{Entry, EntryKind, GroupLog, LogWrite, Membership};
 use crate::error::Error;
@@ -167,6 +168,7 @@ impl Backups {
     ) -> Result<StepResponse, Error> {
         let saved = request.machine.unwrap_or_default();
         let seen = SeenIds::decode(saved.record.clone()).map_err(malformed)?;
+        let options = ResidentOptions::decode(saved.record.clone()).map_err(malformed)?;
         let (applied_state, former) =
             (saved.head()?, MachineRecord::decode(saved.record).map_err(malformed)?);
         let module = applied_state
@@ -174,11 +176,9 @@ impl Backups {
             .filter(|_| applied_state.index > Index(0))
             .ok_or_else(|| malformed("it has no module"))?;
         self.catalog.check_version(applied_state.settings.needed_version(), "the machine's settings").await?;
-        let kind = if self.modules.find_module(module).await?.world == World::Resident {
-            Kind::Resident
-        } else {
-            Kind::Stored
-        };
+        let world = self.modules.find_module(module).await?.world;
+        self.check_correction(&saved.name, world, &options).await?;
+        let kind = if world == World::Resident { Kind::Resident } else { Kind::Stored };
         let record = MachineRecord {
             name: saved.name,
             module: module.0.to_vec(),
@@ -208,6 +208,9 @@ impl Backups {
             // Only `machine import` names no group. Its file may name any module.
             if let Some(module) = applied_state.module.filter(|_| saved.group == 0) {
                 backups.check_indexes(group, module)?;
+            }
+            if kind == Kind::Resident {
+                backups.prepare_resident(&record, &applied_state, &mut log, &options)?;
             }
             let mark = backups.mark(&header, &log, request.keep_history, seen)?;
             let version = backups.catalog.load().version();
@@ -365,8 +368,15 @@ impl Backups {
         let machine = self.registry.wait(opened).await;
         let machine =
             machine.ok_or_else(|| Error::NotFound("the machine was deleted during its restore".into()))?;
+        let replayed = async { machine.serving()?.replica.wait_applied(last).await }.await;
+        // A halt that ends with another attempt is the fault of this computer, not of the guest.
+        let halted = machine.replica().filter(|own| !own.awaits_retry()).and_then(|own| own.halted());
+        let is_deleted = self.catalog.load().machine_of(group).is_none();
+        if let Some(why) = halted.filter(|_| machine.world == World::Resident && !is_deleted) {
+            return Err(replay_failure(&machine.record.name, &why));
+        }
+        replayed?;
         let replica = &machine.serving()?.replica;
-        replica.wait_applied(last).await?;
         let summary = outbox::summary(&*replica.read_state().view)?;
         Ok(StepResponse {
             outbox_paused: summary.is_some_and(|summary| summary.is_paused),

@@ -2,6 +2,7 @@
 //!
 //! # Layout
 //! - `export`, `import`: the steps of a backup and of a restore; `transfers`: those in progress
+//! - `last_good`: exports a resident machine that cannot be saved; `resident_import`: proves a restored one
 //! - `scheduled`: records the events of the node's schedule
 //! - `deletion`: lets archivers finish with a machine that is deleted
 //! - `other_replicas`: lets archivers go on with the log of another replica
@@ -11,9 +12,11 @@
 mod deletion;
 mod export;
 mod import;
+mod last_good;
 mod many_logs;
 mod other_replicas;
 pub mod recover;
+mod resident_import;
 mod scheduled;
 mod transfers;
 
@@ -192,7 +195,6 @@ fn append_gap(log: &mut GroupLog, fork: &Batch, version: ClusterVersion) {
     if version < ClusterVersion::ELAPSED_TIME {
         return;
     }
-    let (last, term) = log.entries.last().map_or(log.start, |entry| (entry.index, entry.term));
     let gap = Batch {
         // A fork trusts the clock only if that is ahead of the last batch.
         time_ms: fork.time_ms.saturating_sub(1),
@@ -200,12 +202,15 @@ fn append_gap(log: &mut GroupLog, fork: &Batch, version: ClusterVersion) {
         begins_term: true,
         version: ClusterVersion::ELAPSED_TIME.0,
     };
-    log.entries.push(Entry {
-        index: last.next(),
-        term,
-        kind: EntryKind::Batch,
-        data: gap.encode_to_vec().into(),
-    });
+    append_batch(log, &gap);
+}
+
+/// Appends a batch in the term of the last entry, and returns its index.
+fn append_batch(log: &mut GroupLog, batch: &Batch) -> Index {
+    let (last, term) = log.entries.last().map_or(log.start, |entry| (entry.index, entry.term));
+    let index = last.next();
+    log.entries.push(Entry { index, term, kind: EntryKind::Batch, data: batch.encode_to_vec().into() });
+    index
 }
 
 /// Turns a log into that of a group whose only voter is `replica`, and in which all entries are committed.
