@@ -98,6 +98,7 @@ const GO_STORED: &[File] = files! {
 const GO_RESIDENT: &[File] = files! {
     "wit_exports.go" <- "templates/go/resident/wit_exports.go",
     "machine/machine.go" <- "templates/go/resident/machine/machine.go",
+    "stream/stream.go" <- "templates/go/resident/stream/stream.go",
     "gen/statehouse_machine_snapshot_stream/empty.s" <-
         "templates/go/resident/gen/statehouse_machine_snapshot_stream/empty.s",
     "gen/statehouse_machine_snapshot_stream/wit_bindings.go" <-
@@ -114,7 +115,10 @@ const JS: &[File] = files! {
     "test/machine.test.js" <- "templates/js/test/machine.test.js",
 };
 const JS_STORED: &[File] = files! { "machine.js" <- "templates/js/stored/machine.js" };
-const JS_RESIDENT: &[File] = files! { "machine.js" <- "templates/js/resident/machine.js" };
+const JS_RESIDENT: &[File] = files! {
+    "machine.js" <- "templates/js/resident/machine.js",
+    "stream.js" <- "templates/js/resident/stream.js",
+};
 
 const TS: &[File] = files! {
     "package.json" <- "templates/ts/package.json",
@@ -128,7 +132,10 @@ const TS: &[File] = files! {
     "test/machine.test.js" <- "templates/js/test/machine.test.js",
 };
 const TS_STORED: &[File] = files! { "machine.ts" <- "templates/ts/stored/machine.ts" };
-const TS_RESIDENT: &[File] = files! { "machine.ts" <- "templates/ts/resident/machine.ts" };
+const TS_RESIDENT: &[File] = files! {
+    "machine.ts" <- "templates/ts/resident/machine.ts",
+    "stream.ts" <- "templates/ts/resident/stream.ts",
+};
 
 const WEB: &[File] = files! {
     ".gitignore" <- "templates/web/gitignore",
@@ -152,7 +159,10 @@ const PYTHON: &[File] = files! {
     "test_machine.py" <- "templates/python/test_machine.py",
 };
 const PYTHON_STORED: &[File] = files! { "machine.py" <- "templates/python/stored/machine.py" };
-const PYTHON_RESIDENT: &[File] = files! { "machine.py" <- "templates/python/resident/machine.py" };
+const PYTHON_RESIDENT: &[File] = files! {
+    "machine.py" <- "templates/python/resident/machine.py",
+    "stream.py" <- "templates/python/resident/stream.py",
+};
 
 const C: &[File] = files! {
     "counter.c" <- "templates/c/counter.c",
@@ -167,6 +177,7 @@ const C_STORED: &[File] = files! {
 };
 const C_RESIDENT: &[File] = files! {
     "machine.c" <- "templates/c/resident/machine.c",
+    "stream.h" <- "templates/c/resident/stream.h",
     "world.h" <- "templates/c/resident/world.h",
     "test.c" <- "templates/c/resident/test.c",
     "gen/resident.c" <- "templates/c/resident/gen/resident.c",
@@ -183,6 +194,7 @@ const ZIG_STORED: &[File] = files! {
 };
 const ZIG_RESIDENT: &[File] = files! {
     "machine.zig" <- "templates/zig/resident/machine.zig",
+    "stream.zig" <- "templates/zig/resident/stream.zig",
     "gen/resident.c" <- "templates/c/resident/gen/resident.c",
     "gen/resident.h" <- "templates/c/resident/gen/resident.h",
 };

@@ -21,6 +21,7 @@ mod edits;
 mod go;
 mod identity;
 mod javascript;
+mod large_snapshots;
 mod messages;
 mod other;
 mod python;

@@ -50,8 +50,8 @@ fn changes(language: &str) -> (&'static str, &'static [(&'static str, &'static s
             "machine/machine.go",
             &[
                 (
-                    "\tstream \"",
-                    "\tmessages \"example.com/tally/gen/statehouse_machine_messages\"\n\tstream \"",
+                    "\tleases \"",
+                    "\tmessages \"example.com/tally/gen/statehouse_machine_messages\"\n\tleases \"",
                 ),
                 (
                     "func Apply(_ types.Context, input types.Input) Answer {",

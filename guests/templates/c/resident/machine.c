@@ -8,6 +8,7 @@
 // A refusal must leave no trace in memory, and only we can see to that: what can be refused comes before what changes.
 
 #include "counter.h"
+#include "stream.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -64,37 +65,18 @@ bool query(view *at, bytes *request, bytes *answer, refusal *why) {
     return true;
 }
 
-// The whole state: 8 bytes, the lowest first.
+// The whole state: 8 bytes, the lowest first, as WebAssembly has them in memory. Write a larger one value by value,
+// each list after its length.
 bool save(resident_string_t *why) {
     (void)why;
-    uint8_t state[8];
-    for (int at = 0; at < 8; at++) state[at] = (uint8_t)((uint64_t)total >> (8 * at));
-    bytes chunk = {state, sizeof state};
-    statehouse_machine_snapshot_stream_write(&chunk);
+    static snapshot_writer writer; // too large for the stack
+    snapshot_write(&writer, &total, sizeof total);
+    snapshot_flush(&writer);
     return true;
 }
 
 bool restore(resident_string_t *why) {
-    uint64_t sum = 0, len = 0;
-    bytes chunk;
-    for (;;) {
-        statehouse_machine_snapshot_stream_read(8, &chunk);
-        if (chunk.len == 0) break;
-        for (size_t at = 0; at < chunk.len; at++, len++) {
-            if (len < 8) sum |= (uint64_t)chunk.ptr[at] << (8 * len);
-        }
-        bytes_free(&chunk);
-    }
-    if (len == 8) {
-        total = (int64_t)sum;
-        return true;
-    }
-    static const char wrong[] = " bytes, 8 are expected";
-    bytes count = counter_text((int64_t)len);
-    why->len = count.len + sizeof wrong - 1;
-    why->ptr = malloc(why->len);
-    memcpy(why->ptr, count.ptr, count.len);
-    memcpy(why->ptr + count.len, wrong, sizeof wrong - 1);
-    bytes_free(&count);
-    return false;
+    snapshot_reader reader = {0};
+    if (!snapshot_read(&reader, &total, sizeof total, why)) return false;
+    return snapshot_finish(&reader, why);
 }

@@ -12,16 +12,22 @@ static char seen[32];   // the value of the last event
 static char held[64];   // the key of the last lease
 static uint64_t leases; // how many were granted
 static bytes saved;     // the snapshot
+static size_t restored; // how much of it has been read
 
 void statehouse_machine_snapshot_stream_write(bytes *chunk) {
-    saved = (bytes){malloc(chunk->len), chunk->len};
-    memcpy(saved.ptr, chunk->ptr, chunk->len);
+    CHECK(chunk->len <= 1 << 20);
+    saved.ptr = realloc(saved.ptr, saved.len + chunk->len + 1);
+    memcpy(saved.ptr + saved.len, chunk->ptr, chunk->len);
+    saved.len += chunk->len;
 }
 
+// Returns one byte at a time, which the contract allows.
 void statehouse_machine_snapshot_stream_read(uint32_t limit, bytes *chunk) {
-    CHECK(limit >= saved.len);
-    *chunk = saved;
-    saved = (bytes){NULL, 0};
+    CHECK(limit > 0);
+    *chunk = (bytes){NULL, 0};
+    if (restored == saved.len) return;
+    *chunk = (bytes){malloc(1), 1};
+    chunk->ptr[0] = saved.ptr[restored++];
 }
 
 void statehouse_machine_events_emit(statehouse_machine_events_kind_t kind, bytes *key, bytes *value) {
@@ -100,7 +106,9 @@ int main(void) {
     command("9223372036854775766", "0", 0);
     CHECK(restore(&why));
     command("-1", "-9223372036854775767", 0);
-    CHECK(!restore(&why) && strncmp((char *)why.ptr, "0 bytes", 7) == 0);
+    CHECK(!restore(&why) && strncmp((char *)why.ptr, "the snapshot ends", 17) == 0);
+    CHECK(save(&why) && save(&why));
+    CHECK(!restore(&why) && strncmp((char *)why.ptr, "the snapshot has bytes left over", why.len) == 0);
     puts("all tests passed");
     return 0;
 }

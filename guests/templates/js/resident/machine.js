@@ -7,9 +7,8 @@
 //
 // A refusal must leave no trace in memory, and only we can see to that: what can be refused comes before what changes.
 
-import { read, write } from "statehouse:machine/snapshot-stream@0.1.0";
-
 import * as counter from "./counter.js";
+import { SnapshotReader, SnapshotWriter } from "./stream.js";
 
 let sum = 0n;
 
@@ -39,18 +38,19 @@ export const behavior = {
 };
 
 export const snapshot = {
-  /** The whole state: 8 bytes, the lowest first. */
+  /** The whole state: 8 bytes, the lowest first. Write a larger one value by value, each list after its length. */
   save() {
+    const writer = new SnapshotWriter();
     const state = new Uint8Array(8);
     new DataView(state.buffer).setBigInt64(0, sum, true);
-    write(state);
+    writer.write(state);
+    writer.finish();
   },
 
   restore() {
-    const kept = [];
-    for (let chunk = read(8); chunk.length > 0; chunk = read(8)) kept.push(...chunk);
-    if (kept.length !== 8) throw `${kept.length} bytes, 8 are expected`;
-    sum = new DataView(Uint8Array.from(kept).buffer).getBigInt64(0, true);
+    const reader = new SnapshotReader();
+    sum = new DataView(reader.read(8).buffer).getBigInt64(0, true);
+    reader.finish();
   },
 };
 

@@ -9,7 +9,8 @@ export const outbox = new Map();
 /** A test sets a member to make the following commands those of a timer, a message or a reply. */
 export const current = { timer: undefined, sender: undefined, outcome: undefined, response: undefined };
 const store = new Map();
-let stream = [];
+/** The chunks of the snapshot that have not been read yet. */
+const chunks = [];
 let lastId = 0n;
 /** Of the last call of `hosted`: the run that records it, and the functions that undo its writes. */
 let call;
@@ -151,9 +152,12 @@ export function set(key, value) {
 }
 
 export function write(chunk) {
-  stream.push(...chunk);
+  if (chunk.length > 2 ** 20) throw new RangeError(`a chunk of ${chunk.length} bytes; the limit is 1 MiB`);
+  if (chunk.length > 0) chunks.push(Uint8Array.from(chunk));
 }
 
 export function read(limit) {
-  return Uint8Array.from(stream.splice(0, limit));
+  const chunk = chunks.shift() ?? new Uint8Array();
+  if (chunk.length > limit) chunks.unshift(chunk.subarray(limit));
+  return chunk.slice(0, limit);
 }

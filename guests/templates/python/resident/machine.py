@@ -8,12 +8,11 @@ taken back.
 A refusal must leave no trace in memory, and only we can see to that: what can be refused comes before what changes.
 """
 
-from componentize_py_types import Err
 from wit_world import exports
-from wit_world.imports import snapshot_stream
 from wit_world.imports.types import Context, Input, Input_Command, Input_Created, Input_LeaseEnded, View
 
 import counter
+from stream import SnapshotReader, SnapshotWriter
 
 total = 0
 
@@ -41,16 +40,15 @@ class Behavior(exports.Behavior):
 
 class Snapshot(exports.Snapshot):
     def save(self) -> None:
-        snapshot_stream.write(total.to_bytes(8, "little", signed=True))
+        """The whole state: 8 bytes, the lowest first. Write a larger one value by value, each list after its length."""
+        with SnapshotWriter() as writer:
+            writer.write(total.to_bytes(8, "little", signed=True))
 
     def restore(self) -> None:
         global total
-        kept = b""
-        while chunk := snapshot_stream.read(8):
-            kept += chunk
-        if len(kept) != 8:
-            raise Err(f"{len(kept)} bytes, 8 are expected")
-        total = int.from_bytes(kept, "little", signed=True)
+        reader = SnapshotReader()
+        total = int.from_bytes(reader.read_exactly(8), "little", signed=True)
+        reader.finish()
 
 
 def become(value: int) -> bytes:

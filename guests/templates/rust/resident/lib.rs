@@ -56,16 +56,30 @@ impl Resident for Counter {
         Ok(self.sum.to_string().into_bytes())
     }
 
+    /// The whole state: 8 bytes, the lowest first. Write a larger one value by value, each list after its
+    /// length. The library collects the values into chunks.
     fn save(&self, snapshot: &mut dyn Write) -> Result<(), String> {
         snapshot.write_all(&self.sum.to_le_bytes()).map_err(|error| error.to_string())
     }
 
+    /// Reads value by value, so that the snapshot is never in memory beside the state.
     fn restore(snapshot: &mut dyn Read) -> Result<Counter, String> {
-        let mut bytes = Vec::new();
-        snapshot.read_to_end(&mut bytes).map_err(|error| error.to_string())?;
-        let bytes =
-            <[u8; 8]>::try_from(bytes).map_err(|bytes| format!("{} bytes, 8 are expected", bytes.len()))?;
-        Ok(Counter { sum: i64::from_le_bytes(bytes) })
+        let mut sum = [0; 8];
+        read_exactly(snapshot, &mut sum)?;
+        expect_end(snapshot)?;
+        Ok(Counter { sum: i64::from_le_bytes(sum) })
+    }
+}
+
+/// Fills `bytes`. A single `read` may return fewer.
+fn read_exactly(snapshot: &mut dyn Read, bytes: &mut [u8]) -> Result<(), String> {
+    snapshot.read_exact(bytes).map_err(|error| format!("the snapshot ends too early: {error}"))
+}
+
+fn expect_end(snapshot: &mut dyn Read) -> Result<(), String> {
+    match snapshot.read(&mut [0]).map_err(|error| error.to_string())? {
+        0 => Ok(()),
+        _ => Err("the snapshot has bytes left over".to_owned()),
     }
 }
 

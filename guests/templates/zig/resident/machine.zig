@@ -11,6 +11,7 @@ const std = @import("std");
 
 const c = @import("c");
 const counter = @import("counter.zig");
+const stream = @import("stream.zig");
 
 /// What a panic says is in the node's log, and in the client's error.
 pub const panic = std.debug.FullPanic(struct {
@@ -95,35 +96,32 @@ fn become(next: i64) Bytes {
     return told;
 }
 
-/// The whole state: 8 bytes, the lowest first.
+/// The whole state: 8 bytes, the lowest first. Write a larger one value by value, each list after its length.
+fn save(writer: *stream.Writer) void {
+    writer.writeInt(i64, sum);
+}
+
+fn restore(reader: *stream.Reader) !void {
+    sum = try reader.readInt(i64);
+    try reader.finish();
+}
+
 export fn exports_statehouse_machine_snapshot_save(_: *c.resident_string_t) bool {
-    var state: [8]u8 = undefined;
-    std.mem.writeInt(i64, &state, sum, .little);
-    var chunk = borrowed(&state);
-    c.statehouse_machine_snapshot_stream_write(&chunk);
+    var writer: stream.Writer = .{};
+    save(&writer);
+    writer.flush();
     return true;
 }
 
 export fn exports_statehouse_machine_snapshot_restore(why: *c.resident_string_t) bool {
-    var state: [8]u8 = undefined;
-    var len: usize = 0;
-    while (true) {
-        var chunk: Bytes = undefined;
-        c.statehouse_machine_snapshot_stream_read(8, &chunk);
-        if (chunk.len == 0) break;
-        defer c.resident_list_u8_free(&chunk);
-        for (slice(chunk)) |byte| {
-            if (len < state.len) state[len] = byte;
-            len += 1;
-        }
-    }
-    if (len == state.len) {
-        sum = std.mem.readInt(i64, &state, .little);
-        return true;
-    }
-    const told = std.fmt.allocPrint(allocator, "{d} bytes, 8 are expected", .{len}) catch @panic("out of memory");
-    why.* = .{ .ptr = told.ptr, .len = told.len };
-    return false;
+    var reader: stream.Reader = .{};
+    defer reader.deinit();
+    restore(&reader) catch |failure| {
+        const message = owned(stream.message(failure));
+        why.* = .{ .ptr = message.ptr, .len = message.len };
+        return false;
+    };
+    return true;
 }
 
 fn text(value: i64) Bytes {

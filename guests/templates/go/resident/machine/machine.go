@@ -10,14 +10,15 @@ package machine
 
 import (
 	"encoding/binary"
+	"io"
 	"strconv"
 
 	"example.com/machine-name/counter"
 	events "example.com/machine-name/gen/statehouse_machine_events"
 	leases "example.com/machine-name/gen/statehouse_machine_leases"
-	stream "example.com/machine-name/gen/statehouse_machine_snapshot_stream"
 	types "example.com/machine-name/gen/statehouse_machine_types"
 	witTypes "example.com/machine-name/gen/wit/types"
+	"example.com/machine-name/stream"
 )
 
 // Answer is what a client is told.
@@ -93,21 +94,29 @@ func become(next int64, refusal *counter.Refusal) ([]byte, *counter.Refusal) {
 // Saved says why the state could not be saved or restored.
 type Saved = witTypes.Result[witTypes.Unit, string]
 
-// Save writes the whole state.
+// Save is called by the host for a snapshot.
 func Save() Saved {
-	stream.Write(binary.LittleEndian.AppendUint64(nil, uint64(sum)))
-	return witTypes.Ok[witTypes.Unit, string](witTypes.Unit{})
+	return saved(stream.Save(save))
 }
 
-// Restore reads what Save wrote.
+// Restore is called by the host in a fresh instance.
 func Restore() Saved {
-	var kept []byte
-	for chunk := stream.Read(8); len(chunk) > 0; chunk = stream.Read(8) {
-		kept = append(kept, chunk...)
+	return saved(stream.Restore(restore))
+}
+
+// save writes the whole state: 8 bytes, the lowest first. Write a larger one value by value, each list after its length.
+func save(writer io.Writer) error {
+	return binary.Write(writer, binary.LittleEndian, sum)
+}
+
+// restore reads what save wrote. Use io.ReadFull for bytes: a single Read may return fewer than it is asked for.
+func restore(reader io.Reader) error {
+	return binary.Read(reader, binary.LittleEndian, &sum)
+}
+
+func saved(err error) Saved {
+	if err != nil {
+		return witTypes.Err[witTypes.Unit](err.Error())
 	}
-	if len(kept) != 8 {
-		return witTypes.Err[witTypes.Unit](strconv.Itoa(len(kept)) + " bytes, 8 are expected")
-	}
-	sum = int64(binary.LittleEndian.Uint64(kept))
 	return witTypes.Ok[witTypes.Unit, string](witTypes.Unit{})
 }
