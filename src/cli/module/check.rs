@@ -1,21 +1,25 @@
-//! `statehouse module check`: the determinism certificate of a component.
+//! `statehouse module check`: the determinism certificate of a component, and the test of its snapshots.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
 use serde_json::{Value, json};
+use statehouse_internal_runtime::trial::check::growth::{GrowthLimits, grow};
 use statehouse_internal_runtime::trial::check::users::TestUsers;
 use statehouse_internal_runtime::wasm::prepare::link;
 
 use super::super::settings::{self, Assignment};
-use super::super::{AlreadyPrinted, Global, Usage, output, payload, typed};
+use super::super::{AlreadyPrinted, Global, Usage, duration, output, payload, typed};
+use super::snapshot_report;
 use super::users::{self, UserOptions};
 use crate::cli::machine::rollback::listed;
 use crate::interface::{FunctionKind, Interface, Sampler, breaking_changes};
 use crate::machine::batch::Operation;
+use crate::machine::guest::World;
 use crate::tables::compare::{Schema, SchemaChange, Switch};
 use crate::toolchain::compiler;
 use crate::toolchain::terminal::progress::{self, Progress};
@@ -26,7 +30,7 @@ use crate::trial::check::generate::{Rng, make_typed};
 use crate::trial::check::{Certificate, Comparison, Spread, Tally, TestAction, generate};
 use crate::wasm::compile::LocalCompiler;
 use crate::wasm::validate::Rejected;
-use crate::wasm::{Codegen, describe};
+use crate::wasm::{Codegen, GuestSettings, describe};
 
 /// Default number of generated commands, if no file of commands is given.
 pub(super) const COUNT_DEFAULT: usize = 1_000;
@@ -34,29 +38,31 @@ pub(super) const COUNT_DEFAULT: usize = 1_000;
 /// Maximum number of generated commands. Their results are kept in memory.
 const COUNT_MAX: u64 = 100_000;
 
+/// How long a resident machine's state grows after each save in `module dev`.
+const QUICK_GROW_TIME: Duration = Duration::from_secs(1);
+
 /// Check that a component is deterministic: list its imports, and compare the results of the same commands in
 /// one batch and in many, from snapshots, beside failures, on another replica and in other machine code
 #[derive(Debug, Args)]
 #[command(
     after_help = "Exits with 1 if the results differ, and shows the first input with a difference, with both \
         results. Also exits with 1 if nodes would reject the component, and lists every reason with its \
-        remedy.\n\n\
-        A file of commands has one command on each line, as text. It can also have these objects:\n  \
-        {\"text\": \"...\"}  {\"hex\": \"00ff\"}  {\"advance_ms\": 10000}  {\"grant_ms\": 10000, \"id\": 7}  \
-        {\"revoke\": 7}  {\"query\": \"...\"}  {\"query_hex\": \"00ff\"}\n\
-        With --count, more commands are generated from those of the file or, without a file, from words in \
-        the component's data. The summary shows how many inputs were accepted: a certificate says little if \
-        most are refused.\n\n\
-        For a typed machine, commands, queries and a missing configuration are generated from its types, and \
-        the file can have lines such as `call transfer A B 30`.\n\n\
-        The line `user ann --role seller --claims {\"name\":\"Ann\"}` sets the user of the lines below it; \
-        without types, write {\"as_user\": \"ann --role seller\"}. Generated commands come from all named \
-        users in turn or, without any, from ann, bob and nobody.\n\n\
-        Examples:\n  \
-        statehouse module check notes.component.wasm --commands examples.txt --count 5000\n  \
-        statehouse module check notes.component.wasm --commands exactly-these.txt\n  \
-        statehouse module check bank.component.wasm --against deployed.component.wasm\n  \
-        statehouse module check counter.component.wasm --seed 7 --count 2000 --json"
+        remedy.\n\nFor a resident machine, it also repeats and varies the commands that enlarge the state, \
+        and saves and restores that state at ever larger sizes. It exits with 1 if a snapshot does not bring \
+        the machine back, and otherwise shows the largest size that it has tested.\n\nA file of commands has \
+        one command on each line, as text. It can also have these objects:\n  {\"text\": \"...\"}  {\"hex\": \
+        \"00ff\"}  {\"advance_ms\": 10000}  {\"grant_ms\": 10000, \"id\": 7}  {\"revoke\": 7}  {\"query\": \
+        \"...\"}  {\"query_hex\": \"00ff\"}\nWith --count, more commands are generated from those of the \
+        file or, without a file, from words in the component's data. The summary shows how many inputs were \
+        accepted: a certificate says little if most are refused.\n\nFor a typed machine, commands, queries \
+        and a missing configuration are generated from its types, and the file can have lines such as `call \
+        transfer A B 30`.\n\nThe line `user ann --role seller --claims {\"name\":\"Ann\"}` sets the user of \
+        the lines below it; without types, write {\"as_user\": \"ann --role seller\"}. Generated commands \
+        come from all named users in turn or, without any, from ann, bob and nobody.\n\nExamples:\n  \
+        statehouse module check notes.component.wasm --commands examples.txt --count 5000\n  statehouse \
+        module check notes.component.wasm --commands exactly-these.txt\n  statehouse module check \
+        bank.component.wasm --against deployed.component.wasm\n  statehouse module check \
+        counter.component.wasm --seed 7 --count 2000 --json"
 )]
 pub struct Check {
     /// The component, or a core module that carries component metadata
@@ -87,6 +93,12 @@ pub struct Check {
     /// Number of commands to generate [default: 1000, or 0 with --commands]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=COUNT_MAX))]
     count: Option<u64>,
+    /// Grow a resident machine's snapshot to this size
+    #[arg(long, value_name = "BYTES", default_value_t = 8 << 20)]
+    grow_bytes: u64,
+    /// Stop growing it after this much processor time, and test the size that it has reached
+    #[arg(long, value_name = "TIME", default_value = "20s", value_parser = duration::timeout)]
+    grow_time: Duration,
     /// For `module dev`: compile in the least time, and print only findings
     #[arg(long, hide = true)]
     quick: bool,
@@ -175,18 +187,40 @@ impl Check {
         let creation = Operation::create_settled(inspected.digest, configuration, limits);
         let (creation, users) = (Operation { user: self.caller.user()?, ..creation }, inputs.users.clone());
         let progress = Progress::start("running the commands");
-        let certificate = certify_compiled(&inspected, code, creation, &inputs.actions, users, self.seed)?;
+        let certificate =
+            certify_compiled(&inspected, code, creation.clone(), &inputs.actions, users, self.seed)?;
         drop(progress);
+        let growth = (inspected.world == World::Resident).then(|| {
+            let _progress = Progress::start("growing the state");
+            grow(&inspected, &optimised, creation, (&inputs.actions, &inputs.users), self.growth_limits())
+        });
+        let growth = growth.transpose()?;
         if self.quick {
             show_findings(&certificate)?;
+            growth.iter().try_for_each(snapshot_report::show_failure)?;
         } else if global.json {
-            let object = component_json(&inspected, &[])?;
-            output::json(&certificate_json(object, &inputs, &certificate))?;
+            let mut object = certificate_json(component_json(&inspected, &[])?, &inputs, &certificate);
+            if let Some(growth) = &growth {
+                object["snapshots"] = snapshot_report::json(growth);
+            }
+            output::json(&object)?;
         } else {
             show_component(&inspected, &[])?;
             show_certificate(&inputs, &certificate)?;
+            growth.iter().try_for_each(snapshot_report::show)?;
+            output::line(match certificate.holds() {
+                true => "deterministic: no difference was found",
+                false => "NOT deterministic",
+            })?;
+            growth.iter().try_for_each(snapshot_report::show_verdict)?;
         }
-        if certificate.holds() { Ok(()) } else { Err(AlreadyPrinted.into()) }
+        let is_restorable = growth.is_none_or(|growth| growth.failure().is_none());
+        if certificate.holds() && is_restorable { Ok(()) } else { Err(AlreadyPrinted.into()) }
+    }
+
+    fn growth_limits(&self) -> GrowthLimits {
+        let time = if self.quick { QUICK_GROW_TIME } else { self.grow_time };
+        GrowthLimits { bytes: self.grow_bytes, time, call_time: GuestSettings::default().snapshot }
     }
 
     fn compile(
@@ -378,10 +412,6 @@ fn show_certificate(inputs: &Inputs, certificate: &Certificate) -> anyhow::Resul
     for warning in warnings(&certificate.tally) {
         output::notice(format_args!("warning: {warning}"));
     }
-    output::line(match certificate.holds() {
-        true => "deterministic: no difference was found",
-        false => "NOT deterministic",
-    })?;
     Ok(())
 }
 

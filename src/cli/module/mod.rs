@@ -18,6 +18,7 @@ pub(super) mod file;
 mod interface;
 mod new;
 mod run;
+mod snapshot_report;
 pub(super) mod update;
 pub(super) mod users;
 

@@ -186,6 +186,8 @@ struct CallData {
     recorded_key: Option<RandomKey>,
     save_to: Option<Box<dyn std::io::Write + Send>>,
     restore_from: Option<Box<dyn Read + Send>>,
+    /// With short reads: the most bytes that the next one returns.
+    short_read_bytes: Option<u32>,
 }
 
 /// Functions for the host.
@@ -256,6 +258,14 @@ impl CallState {
         call_state
     }
 
+    /// Makes each read of the snapshot return less than its limit, to test a guest. The first returns one
+    /// byte.
+    #[doc(hidden)]
+    pub fn with_short_reads(mut self) -> CallState {
+        self.0.short_read_bytes = Some(1);
+        self
+    }
+
     fn new(view: Arc<dyn View>, purpose: Purpose, applied_state: &AppliedState) -> CallState {
         let in_force = applied_state.settings.in_force();
         CallState(Box::new(CallData {
@@ -283,6 +293,7 @@ impl CallState {
             recorded_key: None,
             save_to: None,
             restore_from: None,
+            short_read_bytes: None,
         }))
     }
 
@@ -828,7 +839,11 @@ impl CallState {
             return Err(CallError::Limit("snapshot-stream.read of 0 bytes; at least 1".into()));
         }
         let mut chunk = Vec::new();
-        let bytes_max = (limit as usize).min(CHUNK_BYTES_MAX) as u64;
+        let mut bytes_max = (limit as usize).min(CHUNK_BYTES_MAX) as u64;
+        if let Some(short_bytes) = &mut self.0.short_read_bytes {
+            bytes_max = (bytes_max - 1).clamp(1, u64::from(*short_bytes));
+            *short_bytes = short_bytes.saturating_mul(3);
+        }
         let read = source.by_ref().take(bytes_max).read_to_end(&mut chunk);
         read.map_err(|e| CallError::Fault(Fault::new(format!("cannot read a snapshot: {e}"))))?;
         Ok(chunk)

@@ -24,7 +24,7 @@ use crate::machine::failed_inputs;
 use crate::machine::guest::{Components, Ending, Guest, QueryView, Unready, World};
 use crate::machine::lease::{self, Lease};
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt, Refusal};
-use crate::machine::resident::{Halt, Reader, Resident, Sink};
+use crate::machine::resident::{Halt, Reader, Resident, RoundTrip, Sink};
 use crate::machine::stored::Stored;
 use crate::machine::view::{MemoryView, Table, View};
 use crate::wasm::instance::{last_query_fuel, take_fuel_used};
@@ -498,6 +498,33 @@ impl Host {
         (self.applied_state, self.now_ms) = (snapshot.head, snapshot.now_ms);
         (self.rows, self.journal) = (rows, journal);
         Ok(())
+    }
+
+    /// Has a fresh instance of a resident machine restore a snapshot and save it again, as a node's proof
+    /// does.
+    ///
+    /// # Errors
+    /// `Guest` if the instance fails.
+    pub(super) fn round_trip(&self, snapshot: &Snapshot) -> Result<RoundTrip, Error> {
+        let past = Past { journal: &Journal::after(snapshot.clone()), rows: &snapshot.rows };
+        Resident::new(Box::new(self.components.clone())).round_trip(&past).map_err(|halt| match halt {
+            Halt::CannotRestore(why) => Error::Guest(format!("the machine cannot restore it: {why}")),
+            halt => halted(halt),
+        })
+    }
+
+    /// Replaces the log with a snapshot of the present state, and keeps the instances.
+    pub(super) fn compact(&mut self, snapshot: Snapshot) {
+        self.journal = Journal::after(snapshot);
+    }
+
+    /// Drops the events of a resident machine, which no input reads.
+    pub(super) fn forget_events(&mut self) {
+        let mut rows = MemoryView::default();
+        for (table, key, value) in self.rows.rows().filter(|row| row.0 != Table::Events) {
+            rows.put(table, key.to_vec(), Some(Bytes::copy_from_slice(value)));
+        }
+        self.rows = Arc::new(rows);
     }
 
     /// Like [`snapshot`](Host::snapshot), for a return that may cross upgrades and replays.

@@ -371,3 +371,45 @@ fn a_guest_that_goes_to_the_end_of_its_stack_is_caught_in_plain_code_alone() {
     let at = numbers(done.text(), "          at input ");
     assert!(at[0] > 2 && at[0] < 20, "{}", done.text());
 }
+
+#[test]
+fn a_restore_that_fails_above_a_size_is_caught_with_the_guests_message() {
+    let arguments = ["--init", "restore-fails 65535", "--grow-time", "1h"];
+    let done = check("fragile", &arguments, "add milk\n");
+    assert_eq!(done.code, 1, "{done:?}");
+    let parts = [
+        "commands like \"add milk\"",
+        "FAILS     the snapshot of 110614 bytes: the machine cannot restore it: the list is too long",
+        "deterministic: no difference was found\nNOT restorable",
+    ];
+    assert_has(done.text(), &parts);
+    let done = check("fragile", &[&arguments[..], &["--json"]].concat(), "add milk\n");
+    let snapshots = &done.json()["snapshots"];
+    assert_eq!((done.code, &snapshots["restorable"]), (1, &json!(false)));
+    assert_eq!(
+        (&snapshots["tested_bytes"], &snapshots["failure"]["bytes"]),
+        (&json!(55318), &json!(110_614))
+    );
+}
+
+#[test]
+fn a_restore_that_reads_four_bytes_is_caught() {
+    let done = check("hasty", &[], "add milk\n");
+    assert_eq!(done.code, 1, "{done:?}");
+    assert_has(done.text(), &["FAILS     the snapshot of 22 bytes: `restore` stops early: it reads 4 of"]);
+}
+
+#[test]
+fn a_snapshot_with_other_bytes_after_a_restore_passes_with_a_note() {
+    let arguments = ["--init", "unstable 0", "--grow-bytes", "100000", "--grow-time", "1h"];
+    let done = check("fragile", &arguments, "grow 1000\ngrow 2\n");
+    assert_has(done.ok(), &["also with short reads", "note      `save` writes other bytes"]);
+    assert!(numbers(done.text(), "restored ")[1] >= 100_000 && !done.text().contains("untested"), "{done:?}");
+}
+
+#[test]
+fn a_state_that_does_not_grow_is_reported_with_its_size() {
+    let done = check("counter", &["--grow-time", "1h"], "1\n");
+    assert_has(done.ok(), &["untested  snapshots above 8 bytes: no command enlarges the state"]);
+    assert_eq!(check("notes", &["--json"], "a=b\n").json().get("snapshots"), None);
+}

@@ -272,13 +272,20 @@ impl Plan<'_> {
 
 /// Performs one run on a thread of its own.
 fn go(course: &RunConfig, plan: &Plan, subject: &Subject) -> Result<RunRecord, Error> {
+    on_own_thread(course.name, || run(course, plan, subject))
+}
+
+/// Performs the run `name` on a thread whose stack has room for a guest.
+pub(super) fn on_own_thread<T: Send>(
+    name: &str,
+    run: impl FnOnce() -> Result<T, Error> + Send,
+) -> Result<T, Error> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("trial".into()).stack_size(STACK_BYTES);
-        let running = thread
-            .spawn_scoped(scope, || run(course, plan, subject))
-            .map_err(|e| Fault::new(format!("cannot start a thread: {e}")))?;
+        let running =
+            thread.spawn_scoped(scope, run).map_err(|e| Fault::new(format!("cannot start a thread: {e}")))?;
         running.join().unwrap_or_else(|_| {
-            Err(Error::Fault(Fault::new(format!("internal error: the run {:?} panicked", course.name))))
+            Err(Error::Fault(Fault::new(format!("internal error: the run {name:?} panicked"))))
         })
     })
 }
@@ -320,8 +327,8 @@ fn hint(run: &str, world: World) -> &'static str {
         }
         ("long batches", World::Resident) => "the position in the log affects it in some other way",
         ("snapshots", World::Resident) => {
-            "it behaves differently once restored: a part of its state is not saved, is saved in an order \
-             that changes, or is created again from a seed or the clock"
+            "it behaves differently once restored: a part of its state is not saved, is restored in \
+             another order, or is created again from a seed or the clock"
         }
         ("snapshots", World::Stored) => "the machine keeps something outside the store",
         ("failures", World::Stored) => {

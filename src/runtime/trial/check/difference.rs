@@ -11,6 +11,7 @@ use crate::machine::event::{Event, EventKind};
 use crate::machine::guest::Input;
 use crate::machine::outcome::Outcome;
 use crate::machine::overlay::Write;
+use crate::machine::resident::RoundTrip;
 use crate::machine::view::Table;
 use crate::trial::script::printable;
 
@@ -217,10 +218,15 @@ fn event_sides(left: &[Event], right: &[Event]) -> Option<Sides> {
     Sides::of(format!("event {}", at + 1), shown(left.get(at)), shown(right.get(at)))
 }
 
-/// Compares the bytes that resident machines saved at the same points.
+/// Compares the bytes that resident machines saved at the same points. As on a node, other bytes alone are no
+/// fault.
 fn of_saved(expected: &RunRecord, found: &RunRecord) -> Option<Difference> {
+    let is_loss = |left: &Bytes, right: &Bytes| {
+        let (bytes, second_bytes) = (left.len() as u64, right.len() as u64);
+        RoundTrip { bytes, second_bytes, ..RoundTrip::default() }.loss().is_some()
+    };
     let mut pairs = expected.saved.iter().filter_map(|(at, left)| Some((at, left, found.saved.get(at)?)));
-    let (at, left, right) = pairs.find(|(_, left, right)| left != right)?;
+    let (at, left, right) = pairs.find(|(_, left, right)| is_loss(left, right))?;
     let from = first_difference(left, right);
     let part =
         |state: &Bytes| format!("{} bytes in all, {}", state.len(), shown(&state[from.min(state.len())..]));
@@ -250,7 +256,7 @@ fn shown_row((table, key): &(Table, Vec<u8>)) -> String {
     }
 }
 
-fn shown_outcome(outcome: &Outcome, why: Option<&str>) -> String {
+pub(super) fn shown_outcome(outcome: &Outcome, why: Option<&str>) -> String {
     match (outcome, why) {
         (Outcome::Ok(answer), _) => format!("answered {}", shown(answer)),
         (Outcome::Refused(refusal), _) => {
@@ -284,7 +290,7 @@ pub fn shown_input(input: &Input) -> String {
 }
 
 /// Escapes bytes for a terminal and cuts them at `SHOWN_BYTES_MAX`.
-fn shown(bytes: &[u8]) -> String {
+pub(super) fn shown(bytes: &[u8]) -> String {
     if bytes.len() <= SHOWN_BYTES_MAX {
         return format!("\"{}\"", bytes.escape_ascii());
     }

@@ -17,7 +17,7 @@
 //! - *one batch each*: the reference for the others; each input of a stored machine in a fresh instance
 //! - *long batches*: all inputs between two movements of the clock in one batch, and so in one instance
 //! - *snapshots*: batches of random size; at random points the machine is saved and restored into fresh
-//!   instances. A resident machine must save the same bytes as in the first run.
+//!   instances. A resident machine may save other bytes than in the first run, but not far fewer.
 //! - *failures*: batches of random size, with additional inputs that are made to fail: by a budget that ends
 //!   in the middle, or by a trap at the very end. They must leave no trace, and their neighbours must not be
 //!   affected.
@@ -46,11 +46,14 @@
 //! - `recorder`: wraps instances: records each input, sets the position that it sees, makes it fail
 //! - `caches`: compares queries in a used instance and in fresh ones
 //! - `run`: one run; [`difference`]: compares two runs; [`certificate`]: performs and compares all runs
+//! - `growth`: a test beside the certificate, of a resident machine's snapshots at ever larger sizes
 
 pub mod action;
 pub mod certificate;
 pub mod difference;
 pub mod generate;
+#[doc(hidden)]
+pub mod growth;
 pub mod users;
 
 mod caches;

@@ -409,6 +409,10 @@ impl Runner<'_> {
         self.flush()?;
         let snapshot = self.host.snapshot()?;
         if self.course.snapshots == Snapshots::Restored {
+            if self.host.world() == World::Resident {
+                // Ends a `restore` that hangs after the usual time. A rebuild would wait far longer.
+                self.host.round_trip(&snapshot)?;
+            }
             self.host.restore(&snapshot)?;
         }
         self.record.saved.insert(at, snapshot.state);

@@ -452,7 +452,8 @@ fn any_difference_between_runs_is_detected() {
     assert_eq!(shorter, both("the number of inputs"));
     let hash = differs(&|run| run.hashes[2].1.0[0] ^= 1);
     assert_eq!(hash, (None, Some("the hash of the state after batch 3".into())));
-    let saved = differs(&|run| drop(run.saved.insert(1, "other".into())));
+    assert_eq!(differs(&|run| drop(run.saved.insert(1, "as large".into()))), (None, None));
+    let saved = differs(&|run| drop(run.saved.insert(1, "less".into())));
     assert_eq!(saved.0.as_deref(), Some("the state saved after line 2 of the commands, from byte 0 on"));
     let halted = differs(&|run| run.halted = Some((3, "it cannot".into())));
     assert_eq!(halted, both("the machine halts"));
