@@ -215,7 +215,7 @@ impl SnapshotTransfers {
         }
         let snapshot_transfers = self.clone();
         let make = move || match resident {
-            true => snapshot_transfers.write_resident(&replica, least),
+            true => snapshot_transfers.write_resident(&replica, least, reseed),
             false => snapshot_transfers.write_stored(&replica, engine),
         };
         background::run("snapshot", make).await?
@@ -243,12 +243,19 @@ impl SnapshotTransfers {
     }
 
     /// Uses a resident machine's last snapshot, which is where its log begins: it serves every replica that
-    /// is behind the log. Makes a new one if that is older than `least`.
-    fn write_resident(&self, replica: &Replica, least: Index) -> Result<(AppliedState, SnapshotHead), Error> {
+    /// is behind the log. Makes a new one if that is older than `least`. While the guest's snapshots fail,
+    /// only a reseed needs a new one: any other receiver catches up from the log.
+    fn write_resident(
+        &self,
+        replica: &Replica,
+        least: Index,
+        reseed: bool,
+    ) -> Result<(AppliedState, SnapshotHead), Error> {
         let context = &self.context;
-        let index = match context.snapshots.latest(replica.group)?.filter(|index| *index >= least) {
-            Some(index) => index,
-            None => self.save_resident(replica.group)?,
+        let may_be_older = !reseed && replica.usage.lock().has_failed_save;
+        let index = match context.snapshots.latest(replica.group)? {
+            Some(index) if index >= least || may_be_older => index,
+            _ => self.save_resident(replica.group)?,
         };
         let raft_head = self.raft_head(replica.group, index)?;
         let applied_state = context.snapshots.read(replica.group, index)?.header().head;
