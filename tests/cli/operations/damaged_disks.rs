@@ -210,8 +210,7 @@ fn a_single_node_serves_again_once_the_files_that_it_has_set_aside_can_be_read()
 }
 
 /// Three nodes, each with a bad block in another row of `kv`. Nothing has read those rows yet.
-fn with_three_bad_blocks() -> (ThreeNodes, [PathBuf; 3]) {
-    let mut three = with_short_logs();
+fn with_three_bad_blocks(mut three: ThreeNodes) -> (ThreeNodes, [PathBuf; 3]) {
     three.create("kv", "builtin:kv");
     fill(three.node(0));
     three.node(0).run(["machine", "verify", "kv"]).ok();
@@ -227,7 +226,7 @@ fn with_three_bad_blocks() -> (ThreeNodes, [PathBuf; 3]) {
 
 #[test]
 fn a_machine_with_other_bad_rows_on_each_node_is_put_together_again() {
-    let (mut three, data) = with_three_bad_blocks();
+    let (mut three, data) = with_three_bad_blocks(with_short_logs());
     three.restart_all(0..3);
     data.iter().for_each(|data| wait_healed(three.node(0), "kv", data));
     assert_whole(three.node(0));
@@ -237,7 +236,7 @@ fn a_machine_with_other_bad_rows_on_each_node_is_put_together_again() {
 /// Each replica stops at another command, so no two are at one index, and none is whole.
 #[test]
 fn replicas_that_commands_have_stopped_at_different_bad_rows_repair_each_other() {
-    let (mut three, data) = with_three_bad_blocks();
+    let (mut three, data) = with_three_bad_blocks(with_short_logs());
     three.restart_all(0..3);
     for number in 0..8 {
         let put = ["kv", "put", &format!("k{number}"), "new"];
@@ -251,7 +250,8 @@ fn replicas_that_commands_have_stopped_at_different_bad_rows_repair_each_other()
 
 #[test]
 fn no_node_restarts_for_rows_that_no_replica_can_read() {
-    let (mut three, data) = with_three_bad_blocks();
+    // With short logs, the node that stops first could need a snapshot, which no replica can write here.
+    let (mut three, data) = with_three_bad_blocks(ThreeNodes::start_empty(&[]));
     for (data, percent) in data.iter().zip([20, 45, 70]) {
         let file = &files_with(&data.join("state"), "sst")[0];
         [percent, 95].into_iter().for_each(|percent| flip_bit(file, percent));
