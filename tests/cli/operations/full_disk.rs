@@ -123,13 +123,18 @@ fn deleting_rows_frees_the_full_disk_of_a_typed_machine() {
     let _disk = SmallDisk::mount(root.path(), "512m");
     let node = start(root.path(), "a", &["--bootstrap"]).with_machine("shop", &component("lots"));
     aging::import_lots(&node, 0..6_000).unwrap();
-    // A restart removes the rows from the log. Later, that alone would free the disk.
+    // Restarts remove the rows from the log. Later, that alone would free the disk. A node leaves a log of this
+    // size to RocksDB, which compacts at the fourth table file, and each start adds one.
     node.stop();
-    let node = start(root.path(), "a", &[]);
     let log = root.path().join("a/log");
-    WAIT.until("the log is small", || bytes_of_files(&log, "sst") + bytes_of_files(&log, "log") < 4 << 20);
-    // A running compaction holds space too.
-    node.stop();
+    let is_small = || bytes_of_files(&log, "sst") + bytes_of_files(&log, "log") < 4 << 20;
+    WAIT.until("the log is small", || {
+        let node = start(root.path(), "a", &[]);
+        node.run(["kv", "put", "k", "v"]).ok();
+        // A running compaction holds space too.
+        node.stop();
+        is_small()
+    });
     occupy(&root.path().join("other"), 120 << 20);
     let node = start(root.path(), "a", &[]);
     let refusal = || aging::import_lots(&node, 0..1).expect_err("the disk is full");
@@ -168,4 +173,35 @@ fn a_snapshot_waits_for_room_instead_of_filling_the_disk() {
     });
     assert_eq!(b.run(["kv", "get", "k699"]).stdout, value(699));
     b.stop();
+}
+
+#[test]
+#[ignore = "mounts a file system: make test-disks"]
+fn a_machine_without_snapshots_refuses_commands_before_its_log_fills_the_disk() {
+    let (root, small) = (directory(), directory());
+    let _disk = SmallDisk::mount(small.path(), "512m");
+    let config = write_file(root.path(), "settings.toml", "[storage]\ndisk_free_bytes_min = 1048576\n");
+    let node = start(small.path(), "a", &["--bootstrap", "--config", &config]);
+    node.run(["machine", "create", "m", "--module", &component("fragile"), "--init", "save-fails 10"]).ok();
+    node.run(["apply", "m", "add first"]).ok();
+    let refusal = tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = Client::new([&node.client]).unwrap();
+        for number in 0..10_000 {
+            match client.apply("m", [b"drop ", &value(number)[..]].concat()).await {
+                Ok(_) => tokio::time::sleep(Duration::from_millis(2)).await,
+                Err(why) => return why.to_string(),
+            }
+        }
+        panic!("no command was refused");
+    });
+    assert!(
+        refusal.contains("larger than the free space") && refusal.contains("CORRECTED.wasm"),
+        "{refusal}"
+    );
+    assert!(node.run(["doctor"]).text().contains("refuses commands because its log is too long"));
+    node.run(["kv", "put", "k", "v"]).ok();
+    assert_eq!(node.run(["query", "m", "count"]).ok(), "1");
+    node.run(["machine", "upgrade", "m", "--module", &component("mended"), "--timeout=600"]).ok();
+    WAIT.until("commands are accepted", || node.run(["apply", "m", "add second"]).code == 0);
+    assert_eq!(node.run(["query", "m", "list"]).ok(), "first\nsecond");
 }
