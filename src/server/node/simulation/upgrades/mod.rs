@@ -24,6 +24,7 @@ use crate::id::{ClusterVersion, Digest, GroupId, Index, NodeId, Term};
 use crate::machine::batch::{Act, Grant, Operation, Upgrade};
 use crate::machine::guest::World;
 use crate::machine::principal::{self, CallerKind};
+use crate::machine::resident::Replacement;
 use crate::machine::versions::{CheckedUpgrade, History, Rollback, Safeguards, VersionAct};
 use crate::raft::simulation::workload::{Asked, Fate, Tenant, Token, WorkloadProposal, run_until_settled};
 use crate::raft::simulation::{Rng, seeds};
@@ -142,6 +143,7 @@ fn draw_request(subject: &Subject, state: &State, now_ms: u64, rng: &mut Rng) ->
         12 => VersionAct::Seed(vec![rng.below(256) as u8; 32]).into(),
         13 => VersionAct::Isolate(rng.below(2) == 0).into(),
         14..21 if subject.world == World::Stored => VersionAct::Tripwire(tripwire::proposed()).into(),
+        14..17 => Replacement::new(Digest([1 + rng.below(4) as u8; 32]), state.applied.module).operation(),
         _ => Operation { user: draw_user(rng), ..Operation::command(draw_input(subject.world, rng).into()) },
     })
 }
@@ -254,7 +256,7 @@ fn run(seed: u64, mistake: Option<Mistake>) -> Vec<(&'static str, u64)> {
 #[test]
 fn rollbacks_and_guards_keep_their_promises_whatever_happens() {
     /// The number of names in the counts.
-    const KINDS: usize = 13;
+    const KINDS: usize = 14;
     super::assert_frequent(seeds(30), KINDS, 5, run);
 }
 

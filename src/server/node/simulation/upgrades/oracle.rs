@@ -13,6 +13,7 @@ use crate::machine::lease;
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
 use crate::machine::principal::{CallerKind, Principal};
 use crate::machine::random::SEED_ROW;
+use crate::machine::resident::Replacement;
 use crate::machine::scripted_guest::{Memory, text_of};
 use crate::machine::versions::{
     CHANGES_MAX, CheckedUpgrade, History, KeptState, Rollback, Safeguards, VersionAct, VersionStep,
@@ -142,6 +143,7 @@ impl Oracle {
                 }
                 (VersionAct::Tripwire(_), _) => self.tripwire.set(first.index.0, self.time_ms),
                 (VersionAct::Upgrade(checked), _) => self.upgrade_checked(checked, outcome),
+                (VersionAct::Replace(replacement), _) => self.replace(replacement, outcome),
                 (VersionAct::Confirm(()), _) => (self.kept, self.guard, self.has_alarm) = (None, None, false),
                 (VersionAct::Seed(seed), _) => self.seed = Some(seed.clone()),
                 (VersionAct::Isolate(is_on), Outcome::Ok(_)) => self.is_isolated = *is_on,
@@ -151,7 +153,6 @@ impl Oracle {
                     | VersionAct::CrashedQueries(_)
                     | VersionAct::StepClock(_)
                     | VersionAct::Gap(_)
-                    | VersionAct::Replace(_)
                     | VersionAct::BeginBuild(_)
                     | VersionAct::Build(_)
                     | VersionAct::AbandonBuild(_)
@@ -227,6 +228,26 @@ impl Oracle {
         self.start_guard(upgrade);
         (self.last_upgrade, self.has_alarm) = (Some((upgrade.clone(), is_same)), false);
         self.run(&upgrade.argument);
+    }
+
+    /// A replacement changes the module and nothing else, also during a rollback.
+    fn replace(&mut self, replacement: &Replacement, outcome: &Outcome) {
+        let fits = replacement.replaces(self.present.module);
+        assert_eq!(matches!(outcome, Outcome::Ok(_)), fits, "only the named module is replaced");
+        if !fits {
+            return;
+        }
+        self.counts.add("replacement");
+        let module = replacement.module().expect("a digest");
+        let is_same = module == self.present.module;
+        if !is_same {
+            self.present.earlier.push(self.present.module);
+        }
+        self.present.module = module;
+        self.guard = None;
+        self.has_alarm = false;
+        // It counts as an upgrade, whose argument no later one repeats.
+        self.last_upgrade = Some((Upgrade { argument: "none".into(), ..Upgrade::default() }, is_same));
     }
 
     fn keep_longer(&mut self, upgrade: &Upgrade) {
