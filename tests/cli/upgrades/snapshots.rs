@@ -208,6 +208,20 @@ fn a_corrected_module_with_other_answers_needs_the_saved_bytes() {
 }
 
 #[test]
+fn a_rollback_leaves_a_module_whose_restore_is_faulty_and_names_the_way_past_a_faulty_save() {
+    let node = Node::temporary(&[]);
+    for name in ["restore-fails", "save-fails"] {
+        create(&node, name, name);
+        ["mended", "fragile"].into_iter().for_each(|guest| assert_eq!(upgrade(&node, name, guest).code, 0));
+        node.run(["apply", name, "grow 2000"]).ok();
+    }
+    run(&node, "machine rollback restore-fails").ok();
+    assert_eq!(count(&node, "restore-fails"), "1");
+    run(&node, "machine rollback save-fails")
+        .failed(1, &["`statehouse machine upgrade save-fails --module "]);
+}
+
+#[test]
 fn snapshots_follow_the_fuel_and_the_bytes_of_the_log() {
     let large = format!("drop {}", "x".repeat(1_000_000));
     for (command, times) in [("spin 90000000", 25), (&*large, 45)] {

@@ -39,7 +39,7 @@ impl Health {
             }
         }
         let merge = |(mut check, others): (HealthCheck, Vec<String>)| {
-            check.problem.extend(listed(others).map(|others| format!(". The same goes for {others}")));
+            check.problem.extend(listed(others).map(|others| format!(". The same check reports {others}")));
             check
         };
         found.into_values().map(merge).collect()

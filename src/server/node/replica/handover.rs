@@ -20,7 +20,7 @@ use crate::machine::guest::{Components, Guest, Unready};
 use crate::machine::resident::{Halt, History, Probes, Replacement, Resident, RoundTrip, Saved, Sink};
 use crate::machine::view::MemoryView;
 use crate::node::module_cache::components::MachineComponents;
-use crate::node::rpc::HandoverAnswer;
+use crate::node::rpc::{HandoverAnswer, HandoverWay};
 
 /// One state of a machine, and the module that is to take it over.
 struct Trial<'a> {
@@ -45,7 +45,7 @@ impl OpenMachine {
         &self,
         context: &NodeContext,
         module: Digest,
-        only_stand_in: bool,
+        way: HandoverWay,
     ) -> Result<HandoverAnswer, Error> {
         let QueryExecutor::Resident(resident) = &self.queries else { return Ok(HandoverAnswer::default()) };
         // A save that finishes meanwhile would delete the list of failed inputs that a replay must skip.
@@ -57,12 +57,22 @@ impl OpenMachine {
         let pending = history.stand_ins()?.split_off(&applied.index.next()).into_values();
         let replaced = pending.filter_map(|earlier| earlier.module()).chain([present]);
         let trial = Trial { resident, history, applied, replacement: Replacement::new(module, replaced) };
-        // A function that has run out of time would take as long again.
         let known = match self.replica.snapshot_findings.about(present) {
             Some(Finding::Failure(why) | Finding::Unrestorable(why)) => Some(why),
-            _ => only_stand_in.then(|| "it fails on another replica".to_owned()),
+            Some(Finding::Oddity(_)) | None => None,
         };
-        let answer = trial.run(known, only_stand_in);
+        let answer = match (way, known) {
+            (HandoverWay::OnlyStandIn, known) => {
+                let flaw = known.unwrap_or_else(|| "it fails on another replica".into());
+                trial.stand_in(&flaw).map(|tried| tried.unwrap_or_else(refused))
+            }
+            // A function that has run out of time would take as long again.
+            (HandoverWay::StandInFirst, Some(flaw)) => match trial.stand_in(&flaw) {
+                Ok(Err(_)) => trial.run(HandoverWay::BytesFirst),
+                tried => tried.map(Result::unwrap_or_default),
+            },
+            (way, _) => trial.run(way),
+        };
         if installs.has_changed().unwrap_or(true) || context.incoming.lock().contains(&self.replica.group) {
             let text = "a snapshot is replacing the machine's state on this node: try again";
             return Err(Error::Unavailable(text.into()));
@@ -81,16 +91,7 @@ fn judged<T>(result: Result<T, TrialError>) -> Result<Result<T, Flaw>, Error> {
 }
 
 impl Trial<'_> {
-    /// `known` is a flaw of the present module that an earlier attempt has found.
-    fn run(&self, known: Option<String>, only_stand_in: bool) -> Result<HandoverAnswer, Error> {
-        let mut obstacle = None;
-        if let Some(flaw) = known {
-            match self.try_stand_in()? {
-                Ok(()) => return Ok(self.standing_in(flaw)),
-                Err(why) if only_stand_in => return Ok(refused(neither(&flaw, &why))),
-                Err(why) => obstacle = Some(why),
-            }
-        }
+    fn run(&self, way: HandoverWay) -> Result<HandoverAnswer, Error> {
         let mut present = self.resident.executor();
         let (written, flaw) = match judged(self.write(&mut present))? {
             Ok(written) => match judged(self.prove(&mut present, &written))? {
@@ -99,18 +100,20 @@ impl Trial<'_> {
             },
             Err(flaw) => (None, flaw),
         };
-        let obstacle = match obstacle.map_or_else(|| self.try_stand_in(), |why| Ok(Err(why)))? {
-            Ok(()) => return Ok(self.standing_in(flaw.to_string())),
-            Err(why) => why,
+        // The other module may answer differently, so it gets no probes.
+        let is_readable = match written.map(|written| Written { probes: Probes::default(), ..written }) {
+            Some(written) => judged(self.prove(&mut self.other(), &written))?.is_ok(),
+            None => false,
         };
-        let neither = neither(&flaw.to_string(), &obstacle);
-        let Some(written) = written else { return Ok(refused(neither)) };
-        // The other module behaves differently. It can still read the bytes of a `save` that is not in doubt.
-        let unprobed = Written { probes: Probes::default(), ..written };
-        Ok(match (judged(self.prove(&mut self.other(), &unprobed))?, flaw) {
-            (Ok(_), Flaw::RestoreFails(_)) => HandoverAnswer::default(),
-            (Ok(_), _) => HandoverAnswer { loss: Some(neither), ..HandoverAnswer::default() },
-            (Err(_), _) => refused(neither),
+        let are_bytes_whole = is_readable && matches!(flaw, Flaw::RestoreFails(_));
+        if are_bytes_whole && way == HandoverWay::BytesFirst {
+            return Ok(HandoverAnswer::default());
+        }
+        Ok(match self.stand_in(&flaw.to_string())? {
+            Ok(answer) => answer,
+            Err(_) if are_bytes_whole => HandoverAnswer::default(),
+            Err(why) if is_readable => HandoverAnswer { loss: Some(why), ..HandoverAnswer::default() },
+            Err(why) => refused(why),
         })
     }
 
@@ -127,15 +130,19 @@ impl Trial<'_> {
         }
     }
 
-    /// Rebuilds the state with the other module, which must then prove a snapshot of its own.
-    fn try_stand_in(&self) -> Result<Result<(), Flaw>, Error> {
+    /// Rebuilds the state with the other module, which must then prove a snapshot of its own. `flaw` is that
+    /// of the present module. The inner error explains why the other one cannot stand in.
+    fn stand_in(&self, flaw: &str) -> Result<Result<HandoverAnswer, String>, Error> {
         let mut other = self.other();
-        judged(self.write(&mut other).and_then(|written| self.prove(&mut other, &written)).map(drop))
-    }
-
-    fn standing_in(&self, flaw: String) -> HandoverAnswer {
-        let replacement = Some(self.replacement.clone());
-        HandoverAnswer { flaw: Some(flaw), replacement, ..HandoverAnswer::default() }
+        let proved = self.write(&mut other).and_then(|written| self.prove(&mut other, &written));
+        Ok(match judged(proved)? {
+            Ok(_) => Ok(HandoverAnswer {
+                flaw: Some(flaw.to_owned()),
+                replacement: Some(self.replacement.clone()),
+                ..HandoverAnswer::default()
+            }),
+            Err(obstacle) => Err(neither(flaw, &obstacle)),
+        })
     }
 
     fn other(&self) -> Resident {

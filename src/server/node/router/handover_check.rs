@@ -10,6 +10,7 @@ use crate::id::{Digest, GroupId};
 use crate::machine::resident::Halt;
 use crate::node::background;
 use crate::node::replica::machine::QueryExecutor;
+use crate::node::rpc::HandoverWay;
 
 impl Router {
     /// Tests an upgrade or a rollback of a machine that this node leads. For other machines, their leader
@@ -33,7 +34,7 @@ impl Router {
             let parts = machine.serving()?;
             Ok(match &parts.queries {
                 QueryExecutor::Resident(_) if by_guard => {
-                    let answer = parts.try_handover(&context, module, false)?;
+                    let answer = parts.try_handover(&context, module, HandoverWay::BytesFirst)?;
                     let obstacle = [answer.refusal, answer.loss, answer.flaw].into_iter().flatten().next();
                     obstacle.map_or(Ok(()), |why| Err(Halt::CannotRestore(why)))
                 }

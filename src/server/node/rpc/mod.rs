@@ -33,8 +33,8 @@ pub use self::rewind::RewindEffects;
 pub use self::tables::{TablesAnswer, TablesCall, TablesQuery};
 pub(crate) use self::versions::LocalEffects;
 pub use self::versions::{
-    BuildAnswer, BuildQuery, DataAnswer, DataQuery, EffectsOf, HandoverAnswer, HandoverQuery, VersionsAnswer,
-    VersionsQuery,
+    BuildAnswer, BuildQuery, DataAnswer, DataQuery, EffectsOf, HandoverAnswer, HandoverQuery, HandoverWay,
+    VersionsAnswer, VersionsQuery,
 };
 pub use self::vitals::NodeVitals;
 pub use self::watch::{WatchPoll, WatchPollResponse};

@@ -51,9 +51,20 @@ pub struct VersionsQuery {
 pub struct HandoverQuery {
     #[prost(string, tag = "1")]
     pub module: String,
-    /// Another replica has found that the module must stand in. Try only that.
-    #[prost(bool, tag = "2")]
-    pub only_stand_in: bool,
+    #[prost(enumeration = "HandoverWay", tag = "2")]
+    pub way: i32,
+}
+
+/// How the state is to pass from a faulty module to the next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum HandoverWay {
+    /// By a stand-in if possible, because the hash then shows that nothing is lost.
+    StandInFirst = 0,
+    /// By the saved bytes if possible, because no stand-in can follow.
+    BytesFirst = 1,
+    /// Another replica has chosen a stand-in.
+    OnlyStandIn = 2,
 }
 
 /// The answer to a [`HandoverQuery`]. It is empty if an ordinary upgrade keeps the whole state.

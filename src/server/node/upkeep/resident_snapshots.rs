@@ -34,7 +34,8 @@ const FUEL_PER_SAVED_BYTE: u64 = 100;
 const REST_FACTOR: u64 = 3;
 /// A failed attempt is followed by a replay of the whole log since the last snapshot, so it rests longer.
 const REST_FACTOR_AFTER_FAILURE: u64 = 10;
-/// A machine whose snapshot has failed is asked again after this time, however little it has changed.
+/// A machine whose snapshot has failed is asked again after this time, also if it has not changed:
+/// a busy computer may have made the guest run out of time.
 const RETRY_MS: u64 = 60_000;
 /// Bytes of entries that are read at a time to measure a log.
 const MEASURE_BYTES: usize = 8 << 20;
@@ -94,9 +95,9 @@ impl Snapshotter {
         let cost = ReplayCost::of(replica).since(last.cost.max(*resident.cost_at_save.lock()));
         let is_long = entries >= self.entries
             || cost.fuel() >= REPLAY_FUEL + FUEL_PER_SAVED_BYTE * last.saved_bytes
-            || replica.standby.is_in_demand()
-            || has_failed && now_ms >= last.ended_ms + RETRY_MS;
-        entries > 0 && is_long && now_ms >= last.rest_until_ms
+            || replica.standby.is_in_demand();
+        let is_retry = has_failed && now_ms >= last.ended_ms + RETRY_MS;
+        (entries > 0 && is_long || is_retry) && now_ms >= last.rest_until_ms
     }
 
     /// Saves a resident machine if a replay since its last snapshot would take long.
@@ -203,10 +204,10 @@ fn save_timed(
     let _one_at_a_time = resident.saving();
     let (group, read_state) = (parts.replica.group, parts.replica.read_state());
     let index = read_state.applied.index;
-    if resident.saved() >= index {
+    let replica = &*parts.replica;
+    if resident.saved() >= index && !replica.usage.lock().has_failed_save {
         return Ok(resident.saved());
     }
-    let replica = &*parts.replica;
     let history = ReplaySource::with_standby(context, replica);
     if history.stand_ins()?.keys().any(|entry| *entry > index) {
         return Err(Error::Unavailable("a corrected module is taking over: try again".into()));

@@ -17,7 +17,9 @@ use crate::node::background;
 use crate::node::machines::UpgradeOptions;
 use crate::node::replica::machine::Machine;
 use crate::node::requester::Requester;
-use crate::node::rpc::{HandoverAnswer, HandoverQuery, RpcMethod, VersionsAnswer, VersionsQuery};
+use crate::node::rpc::{
+    HandoverAnswer, HandoverQuery, HandoverWay, RpcMethod, VersionsAnswer, VersionsQuery,
+};
 
 /// A trial saves and restores several times, each within the guest's time limit, and replays the log.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(1_800);
@@ -39,7 +41,9 @@ impl Versions {
                 "the machine {name:?} was not upgraded and keeps its present component: {why}"
             ))
         };
-        let (asked, answer) = self.try_handover(machine, module).await?;
+        let has_stand_ins = self.catalog.load().version() >= ClusterVersion::STAND_INS;
+        let way = if has_stand_ins { HandoverWay::StandInFirst } else { HandoverWay::BytesFirst };
+        let (asked, answer) = self.try_handover(machine, module, way).await?;
         if let Some(why) = answer.refusal {
             return Err(refusal(&why));
         }
@@ -78,7 +82,7 @@ impl Versions {
         accepts_data_loss: bool,
     ) -> Result<(), Error> {
         let name = &machine.record.name;
-        let why = match self.try_handover(machine, module).await?.1 {
+        let why = match self.try_handover(machine, module, HandoverWay::BytesFirst).await?.1 {
             HandoverAnswer { refusal: Some(why), .. } => why,
             HandoverAnswer { loss: Some(loss), .. } if !accepts_data_loss => {
                 format!("{loss}. `--accept-data-loss` rolls back anyway")
@@ -97,11 +101,12 @@ impl Versions {
         &self,
         machine: &Machine,
         module: Digest,
+        way: HandoverWay,
     ) -> Result<(NodeId, HandoverAnswer), Error> {
         if machine.world == World::Stored || self.catalog.load().version() < ClusterVersion::ROLLBACKS {
             return Ok((self.router.id(), HandoverAnswer::default()));
         }
-        let (node, answer) = self.ask_best(machine, handover_query(module, false)).await?;
+        let (node, answer) = self.ask_best(machine, handover_query(module, way)).await?;
         Ok((node, answer.handover.map(|answer| *answer).unwrap_or_default()))
     }
 
@@ -113,7 +118,7 @@ impl Versions {
         module: Digest,
         asked: NodeId,
     ) -> Option<String> {
-        let query = VersionsQuery { allows_halted: true, ..handover_query(module, true) };
+        let query = VersionsQuery { allows_halted: true, ..handover_query(module, HandoverWay::OnlyStandIn) };
         let others = machine.record.replicas.iter().map(|it| it.node()).filter(|node| *node != asked);
         let answers = join_all(others.map(|node| self.ask_at(node, machine, query.clone()))).await;
         answers.into_iter().find_map(|answer| answer.ok()?.handover?.refusal)
@@ -177,11 +182,12 @@ impl Versions {
         machine: Arc<Machine>,
         query: &HandoverQuery,
     ) -> Result<HandoverAnswer, Error> {
-        let (module, only_stand_in) = (digest(&query.module)?, query.only_stand_in);
+        let module = digest(&query.module)?;
+        let way = query.way();
         self.modules.compile_module(self.router.id(), module).await?;
         let context = self.context.clone();
         let open = machine.open.clone().map_err(|_| Error::NotLeader { leader: None })?;
-        let trial = move || open.try_handover(&context, module, only_stand_in);
+        let trial = move || open.try_handover(&context, module, way);
         match background::run_at_normal_priority("handover", trial).await? {
             Err(Error::Fault(_)) if self.context.is_interrupted() => {
                 Err(Error::Unavailable("the node is stopping; the machine was not upgraded".into()))
@@ -191,7 +197,7 @@ impl Versions {
     }
 }
 
-fn handover_query(module: Digest, only_stand_in: bool) -> VersionsQuery {
-    let handover = HandoverQuery { module: module.to_string(), only_stand_in };
+fn handover_query(module: Digest, way: HandoverWay) -> VersionsQuery {
+    let handover = HandoverQuery { module: module.to_string(), way: way as i32 };
     VersionsQuery { handover: Some(Box::new(handover)), ..VersionsQuery::default() }
 }
