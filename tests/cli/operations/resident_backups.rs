@@ -131,7 +131,9 @@ fn a_running_cluster_takes_a_faulty_snapshot_only_with_a_module_that_reads_it() 
 fn a_machine_that_cannot_be_saved_is_backed_up_with_its_log() {
     let root = directory();
     let (location, node) = (path(root.path(), "backups"), empty_node(root.path()));
+    let _follower = start(root.path(), "c", &["--join", &node.client]);
     create(&node, "old", "restore-fails 60");
+    wait_replicated(&node, "old", 2);
     add(&node, "old", 1..=2);
     node.run(["backup", &location]).ok();
     add(&node, "old", 3..=8);

@@ -159,8 +159,12 @@ impl Backups {
         archiver: Option<u64>,
     ) -> Result<StepResponse, Error> {
         let backups = self.clone();
+        let group = machine.record.group();
         let LastGood { applied_state, present, producer } =
             background::run("backup", move || backups.last_good(&machine, archiver)).await??;
+        if let Some(archiver) = archiver {
+            self.share_hold(group, archiver);
+        }
         let begun = self.begin_export(producer, archiver)?;
         Ok(StepResponse { head: applied_state.encode().into(), data: present.encode().into(), ..begun })
     }

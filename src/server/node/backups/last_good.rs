@@ -52,7 +52,6 @@ impl Backups {
         };
         if let Some(archiver) = archiver {
             self.context.log_holds.begin(group, archiver, applied_state.index);
-            self.share_hold(group, archiver);
         }
         Ok(LastGood { applied_state, present, producer })
     }
