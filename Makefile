@@ -24,6 +24,8 @@ PACKAGED := $(CARGO_TARGET_DIR)/$(if $(CROSS),aarch64-unknown-linux-gnu/release,
 # The commits of the releases, each with a folder in tests/released.
 RELEASES := fc179f2 0bf8cdc dc1bfd4 f40e177 de3eb26
 LAST_RELEASE := $(lastword $(RELEASES))
+# The last release that adopted a resident machine's snapshots without restoring them.
+UNPROVEN_RELEASE := de3eb26
 
 CARGO_TEST := cargo test --locked
 # Builds the program with the dependencies' features that tests add, so that `make test` has done it already.
@@ -226,6 +228,7 @@ test-upgrade-%: prepare
 	tests/released/build $* "$(TOOLS)/released"
 	$(TESTED_BUILD)
 	tests/released/upgrade "$(TOOLS)/released/$*" $(TESTED)
+	$(if $(filter $(UNPROVEN_RELEASE),$*),tests/released/unrestorable "$(TOOLS)/released/$*" $(TESTED))
 
 .PHONY: build-last-release
 build-last-release: prepare
