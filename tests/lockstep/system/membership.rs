@@ -46,6 +46,17 @@ pub fn remove(system: &mut System) {
     let running = system.cluster.running();
     let spare = running.iter().copied().filter(|&node| running.contains(&twin(node)));
     let node = system.random.pick(&Vec::from_iter(spare));
+    remove_node(system, node);
+}
+
+/// Moves all replicas of a zone's only node to a new node. In one of two cases, the former is lost before.
+pub fn replace(system: &mut System, node: usize) {
+    system.operator.note(&format!("{} joins", system.cluster.name(twin(node))));
+    system.cluster.begin(&[twin(node)]);
+    remove_node(system, node);
+}
+
+fn remove_node(system: &mut System, node: usize) {
     let (name, is_lost) = (system.cluster.name(node).to_owned(), system.one_in(2));
     system.avoid(&[node]);
     if is_lost {
@@ -64,20 +75,23 @@ pub fn remove(system: &mut System) {
 
 /// Waits until the catalog and each machine have three voters, so that any node may fail.
 pub fn settle(system: &mut System) {
-    let operator = &mut system.operator;
-    operator.change("balance set --settle-time 1s");
-    let mut wait_for_voters = |line: &str, list: &str| {
-        WAIT.until_ok(&format!("`{line}` shows three voters"), || {
-            let output = operator.run(line);
-            let votes =
-                |item: &&Value| matches!(item["role"].as_str(), Some("leader" | "follower" | "voter"));
-            if items(&output[list]).iter().filter(votes).count() >= ZONES {
-                Ok(())
-            } else {
-                Err(output.to_string())
-            }
-        });
-    };
-    wait_for_voters("member list", "members");
-    MACHINES.iter().for_each(|machine| wait_for_voters(&format!("machine show {machine}"), "replica_logs"));
+    system.operator.change("balance set --settle-time 1s");
+    wait_for_voters(system, "member list", "members");
+    MACHINES.iter().for_each(|machine| settle_machine(system, machine));
+}
+
+pub fn settle_machine(system: &mut System, machine: &str) {
+    wait_for_voters(system, &format!("machine show {machine}"), "replica_logs");
+}
+
+fn wait_for_voters(system: &mut System, line: &str, list: &str) {
+    WAIT.until_ok(&format!("`{line}` shows three voters"), || {
+        let output = system.operator.run(line);
+        let votes = |item: &&Value| matches!(item["role"].as_str(), Some("leader" | "follower" | "voter"));
+        if items(&output[list]).iter().filter(votes).count() >= ZONES {
+            Ok(())
+        } else {
+            Err(output.to_string())
+        }
+    });
 }

@@ -2,7 +2,8 @@
 //! webhooks and requests, while nodes fail and an operator applies the manual's remedies. The total must be
 //! exact, or differ by exactly the amount that a command has announced. No schedule may skip or repeat.
 //!
-//! A round takes each of the [`STEPS`] and [`conservation::STEPS`] once. `make test` runs one round, and
+//! A round takes each of the [`STEPS`], [`conservation::STEPS`] and [`resident::STEPS`] once. `make test`
+//! runs one round, and
 //!
 //!     make test-system SYSTEM_MINUTES=60 SYSTEM_SEED=7
 //!
@@ -13,13 +14,16 @@
 //! To add a feature, write a function like those in `remedies`, and list it in [`STEPS`].
 //!
 //! # Layout
-//! - `customers` send orders, `provider` receives payments, and `operator` runs the command line
+//! - `customers` send orders, `provider` receives payments, `operator` runs the command line, and `advice`
+//!   reads the commands that its messages name
 //! - `outages`, `bad_nodes`, `aging`, `freshness`, `membership`, `remedies`, `tables` and `schemas` have
 //!   steps
 //! - `trial` checks during a fault that `doctor` tells the truth, and `service` that all clients go on
 //! - `conservation` has steps that check that no remedy gives up good data
+//! - `resident` has steps in which a machine's own `save` or `restore` is faulty
 //! - `audit` compares the machines' books with the records of the customers and the provider
 
+mod advice;
 mod aging;
 mod audit;
 mod bad_nodes;
@@ -31,6 +35,7 @@ mod operator;
 mod outages;
 mod provider;
 mod remedies;
+mod resident;
 mod schemas;
 mod service;
 mod tables;
@@ -264,9 +269,9 @@ impl Drop for Report {
 
 /// The steps whose names contain one of the `parts`.
 fn select_steps(is_short: bool, parts: &str) -> Vec<Step> {
-    let mut steps = [STEPS, conservation::STEPS].concat();
+    let mut steps = [STEPS, conservation::STEPS, resident::STEPS].concat();
     if !is_short {
-        steps.extend([FURTHER_STEPS, conservation::FURTHER_STEPS].concat());
+        steps.extend([FURTHER_STEPS, conservation::FURTHER_STEPS, resident::FURTHER_STEPS].concat());
     }
     steps.retain(|(name, _)| parts.split(',').any(|part| name.contains(part)));
     let mounts = |(name, _): &Step| name.contains(conservation::SMALL_DISK);
@@ -297,7 +302,8 @@ async fn the_total_is_exact_or_differs_as_announced() {
             break;
         }
         if number % steps.len() == 0 {
-            // The seed of `make test` keeps its meaning if the steps of conservation follow the others.
+            // The seed of `make test` keeps its meaning if the steps of `conservation` and `resident` follow
+            // the others.
             let shuffled = if is_short { STEPS.len() } else { steps.len() };
             system.random.shuffle(&mut steps[..shuffled]);
         }

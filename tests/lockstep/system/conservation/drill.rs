@@ -7,13 +7,12 @@ use serde_json::Value;
 use statehouse::Client;
 use tokio::task::JoinSet;
 
-use super::advice;
 use super::vault::{VAULT, Vault};
 use crate::harness::process::{component, write_file};
 use crate::system::customers::Mark;
 use crate::system::operator::items;
 use crate::system::trial::{finish, pause_bound};
-use crate::system::{MACHINES, System, WAIT, ZONES, membership};
+use crate::system::{MACHINES, System, WAIT, ZONES, advice, membership};
 
 /// The steps run on three nodes, so that two of them are a majority, and one against one is a tie.
 pub const NODES: usize = ZONES;

@@ -7,9 +7,8 @@
 //!
 //! # Layout
 //! - `disks`, `states` and `clocks` have the faults
-//! - `drill` has the course of a step, `vault` the writes and their check, and `advice` reads `doctor`
+//! - `drill` has the course of a step, and `vault` the writes and their check
 
-mod advice;
 mod clocks;
 mod disks;
 mod drill;

@@ -16,6 +16,16 @@ const OF_NODE: [&str; 2] = ["explain", "reseed"];
 /// The commands that a problem of `doctor --json` advises, for those of the `machines` that it names.
 pub fn commands(problem: &Value, machines: &[&str]) -> Vec<String> {
     let [text, node] = ["problem", "node"].map(|key| problem[key].as_str().expect("a text"));
+    in_text(text, machines, node)
+}
+
+/// The commands in the error of a command with `--json`, which is the last line of its standard error.
+pub fn in_error(stderr: &str) -> Vec<String> {
+    let error: Value = serde_json::from_str(stderr.lines().last().unwrap_or_default()).unwrap_or_default();
+    in_text(error["error"]["message"].as_str().unwrap_or_default(), &[], "NODE")
+}
+
+fn in_text(text: &str, machines: &[&str], node: &str) -> Vec<String> {
     let mut commands = Vec::new();
     for part in text.split(ALSO) {
         let words = Vec::from_iter(part.split(|it: char| !it.is_alphanumeric()));
