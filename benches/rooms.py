@@ -3,9 +3,8 @@
 
     benches/rooms.py PROGRAM [MEMBERS [MESSAGES [COMPONENT]]]
 
-The room is public, private with an access check, or private without one. The component is guests/rooms, or
-that of `tests/typed/typescript/run build rooms OUT`. Exits with 1 if the room with the check costs more than
-twice the public one.
+The room is public, so that its members share a run, or private, so that each has one. The component is
+guests/rooms, or that of `tests/typed/typescript/run build rooms OUT`.
 """
 
 import asyncio
@@ -58,7 +57,7 @@ async def measure(node: tuple[str, int], room: int, function: str, tokens: list[
 
 def main(
     folder: Path, program: str, members: str = "1000", messages: str = "20", module: str = COMPONENT
-) -> bool:
+) -> None:
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     tokens = issue_tokens(folder, [str(member) for member in range(int(members))])
@@ -77,16 +76,14 @@ def main(
                 (f"issuer add app {ISSUER} --audience app --role member --keys", folder / "keys.json"),
             ]:
                 subprocess.check_output([*client, *line.split(), str(last)], stderr=subprocess.STDOUT)
-            costs = {}
-            for room, function in enumerate(("public", "private", "unshared")):
+            for room, function in enumerate(("public", "private")):
                 measured = measure((ready["http"], node.pid), room, function, tokens, int(messages))
-                costs[function] = asyncio.run(measured)
-                print(f"{function}: {costs[function]:.1f} ms of processor time for a message", flush=True)
-            return costs["private"] <= 2 * costs["public"]
+                cost_ms = asyncio.run(measured)
+                print(f"{function}: {cost_ms:.1f} ms of processor time for a message", flush=True)
         finally:
             node.kill()
 
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as temporary:
-        sys.exit(0 if main(Path(temporary), *sys.argv[1:]) else 1)
+        main(Path(temporary), *sys.argv[1:])

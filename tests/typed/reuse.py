@@ -34,12 +34,10 @@ def counts(node: Node) -> tuple[int, int]:
 
 def check_room(node: Node) -> None:
     for command, part, expected in [
-        (["join", 0, ""], "[]", (2, 2)),
-        # Only the part after the check runs again.
-        (["post", 0, 1, "hello"], '["hello"]', (5, 3)),
-        (["leave", 0, ""], "members-only", (8, 5)),
-        # Only the check runs again.
-        (["join", 0, ""], '["hello"]', (12, 6)),
+        (["join", 0, ""], "[]", (2, 1)),
+        (["post", 0, 1, "hello"], '["hello"]', (5, 2)),
+        (["leave", 0, ""], "members-only", (8, 3)),
+        (["join", 0, ""], '["hello"]', (11, 4)),
     ]:
         node.run("call", "m", *command)
         answers = [get(node, f"/v1/machines/m/{ROOM}")[0] for _ in range(4)]
@@ -72,8 +70,6 @@ def check_side_effects(node: Node, places: list[str]) -> None:
     node.run("call", "m", "join", 9, "")
     wrong = [function for function in functions if answers(function) != {True}]
     assert not wrong, wrong
-    log = node.run("machine", "logs", "m")
-    assert re.search("filtered.*runs once for each user", log), log
 
 
 def check(folder: Path, component: Path) -> None:

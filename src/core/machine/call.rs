@@ -561,7 +561,7 @@ impl CallState {
         if let Some(observation) = &self.0.observation
             && let Some(question) = key.strip_prefix(QUESTION_PREFIX)
         {
-            return observation.reply(question, &self.0.context, self.was_user_asked());
+            return Ok(observation.reply(question, &self.0.context));
         }
         Ok(self.0.overlay.get(Table::Store, key)?)
     }

@@ -5,9 +5,6 @@
 //! query delays only its subscribers, and a stream that is not read causes no runs. The runs of strangers
 //! wait for their turns (`work`), so under overload a round covers more writes.
 //!
-//! A call with an access check holds two runs at each state: its user's, which ends with the verdict, and the
-//! rest, which all users with that verdict can share.
-//!
 //! Promises: the answers of a round belong to one index, which never goes back. A run that has asked for its
 //! user serves no other user. Nothing enters the log, and a replica without subscribers has no task.
 //!

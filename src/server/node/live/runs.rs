@@ -38,10 +38,6 @@ pub struct LiveRun {
     pub user: Arc<str>,
     /// Whether it has asked for its user.
     pub is_personal: bool,
-    /// The verdict of an access check that it has received.
-    pub given_verdict: Option<bool>,
-    /// The verdict with which it has ended, in place of an answer.
-    pub verdict: Option<bool>,
     pub answer: LiveAnswer,
     pub reads: TrackedReads,
     /// When it ended, on the node's clock.
@@ -66,37 +62,11 @@ pub struct SubscribedCall {
     /// A first answer must not be older than a plain query before it, also if only the time has changed.
     pub not_before_ns: u64,
     pub run: Option<Arc<LiveRun>>,
-    /// If `run` has ended with a verdict: the call that continues with it.
-    pub rest: Option<Box<SubscribedCall>>,
-    /// In such a continuation: the verdict.
-    pub verdict: Option<bool>,
 }
 
 impl SubscribedCall {
-    /// The call and its continuation.
-    pub fn parts(&self) -> impl Iterator<Item = &SubscribedCall> {
-        std::iter::once(self).chain(self.rest.as_deref())
-    }
-
-    /// The run that has its answer.
-    pub fn answering_run(&self) -> Option<&Arc<LiveRun>> {
-        self.rest.as_deref().unwrap_or(self).run.as_ref()
-    }
-
-    /// Takes a run, and returns the continuation that needs a run at the same state.
-    pub fn adopt(&mut self, run: Arc<LiveRun>) -> Option<&mut SubscribedCall> {
-        let verdict = self.run.insert(run).verdict;
-        self.rest.take_if(|rest| rest.verdict != verdict);
-        if verdict.is_some() && self.rest.is_none() {
-            let (request, user, account) = (self.request.clone(), self.user.clone(), self.account.clone());
-            let rest = SubscribedCall { request, user, account, run: None, rest: None, verdict, ..*self };
-            self.rest = Some(Box::new(rest));
-        }
-        self.rest.as_deref_mut()
-    }
-
     fn key(&self, is_personal: bool) -> RunKey {
-        (self.digest, self.verdict, is_personal.then(|| self.user.clone()))
+        (self.digest, is_personal.then(|| self.user.clone()))
     }
 
     /// Whether its subscriber waits for the first answer.
@@ -124,8 +94,8 @@ impl SubscribedCall {
     }
 }
 
-/// The hash of a request, with the verdict that the run has received, and the user of a personal run.
-type RunKey = (blake3::Hash, Option<bool>, Option<Arc<str>>);
+/// The hash of a request, with the user of a personal run.
+type RunKey = (blake3::Hash, Option<Arc<str>>);
 
 struct PendingRun {
     pinned: Arc<PinnedState>,
@@ -231,8 +201,7 @@ impl SharedRuns {
     /// another state published, so one at which an outdated call is running already comes first.
     pub fn choose_state(&self, calls: &[SubscribedCall], floor: Index) -> Arc<PinnedState> {
         let index = self.index.lock();
-        let parts = calls.iter().flat_map(SubscribedCall::parts);
-        let outdated = parts.filter(|call| call.run.as_ref().is_some_and(|it| it.reads.is_outdated()));
+        let outdated = calls.iter().filter(|call| call.run.as_ref().is_some_and(|it| it.reads.is_outdated()));
         let keys = outdated.filter_map(|call| index.keys.get(&call.key(call.was_personal())));
         let pending = keys.flat_map(|runs| &runs.pending).filter_map(Weak::upgrade);
         match pending.max_by_key(|pending| pending.pinned.index()) {
@@ -315,20 +284,14 @@ impl SharedRuns {
         let (server, user, request) = (&self.server, call.user.clone(), call.request.clone());
         let (state, begun_ns) = (pinned.state.clone(), server.context.clock.elapsed_ns());
         *self.latest.lock() = state.applied;
-        let query = RecordedQuery {
-            state,
-            user: user.clone(),
-            request: request.clone(),
-            verdict: call.verdict,
-            check_ahead_ms: None,
-        };
-        let RecordedOutcome { outcome, is_personal, reads, verdict, is_reusable } =
+        let query =
+            RecordedQuery { state, user: user.clone(), request: request.clone(), check_ahead_ms: None };
+        let RecordedOutcome { outcome, is_personal, reads, is_reusable } =
             server.execute(&self.machine, query, turn).await?;
         let answer = limited(LiveAnswer::new(0, outcome));
         // An equal run stays in use, so that its subscribers still share its memory and its time checks.
         let equal = self.newest(call.key(is_personal)).filter(|run| {
             run.reads.holds_at(pinned.index())
-                && run.verdict == verdict
                 && run.answer.hash == answer.hash
                 && *run.reads.reads() == reads
         });
@@ -347,8 +310,6 @@ impl SharedRuns {
             request,
             user,
             is_personal,
-            given_verdict: call.verdict,
-            verdict,
             answer,
             reads,
             at_ms,

@@ -77,8 +77,6 @@ impl LocalSubscription {
             refresh_ms: call.refresh_ms,
             not_before_ns: if poll.has_begun && !call.hash.is_empty() { 0 } else { now_ns },
             run: None,
-            rest: None,
-            verdict: None,
         };
         let calls = poll.calls.iter().map(subscribe).collect();
         Ok((LocalSubscription { runs: SharedRuns::of(server, machine)?, calls, index: Index(0) }, permit))
@@ -86,11 +84,10 @@ impl LocalSubscription {
 
     /// Waits until an answer may have changed, at most until `deadline_ms` on the node's clock. Cancel safe.
     pub async fn changed(&self, deadline_ms: u64) {
-        let parts = || self.calls.iter().flat_map(SubscribedCall::parts);
-        let refreshes = parts().filter_map(|call| call.refresh_at_ms(call.run.as_ref()?));
+        let refreshes = self.calls.iter().filter_map(|call| call.refresh_at_ms(call.run.as_ref()?));
         let wait_ms = refreshes.fold(deadline_ms, u64::min).saturating_sub(self.runs.server.now_ms());
         let mut outdated = FuturesUnordered::new();
-        for call in parts() {
+        for call in &self.calls {
             outdated.extend(call.run.as_ref().map(|run| run.reads.outdated()));
         }
         tokio::select! {
@@ -136,22 +133,18 @@ impl LocalSubscription {
             let (mut has_run, mut bytes) = (false, 0);
             for call in &mut self.calls {
                 if bytes > MEMORY_BYTES_MAX {
-                    (call.run, call.rest) = (None, None);
+                    call.run = None;
                     continue;
                 }
-                let mut next = Some(call);
-                while let Some(call) = next {
-                    let found = runs.find(call, pinned.index());
-                    if found.is_none() && std::mem::replace(&mut has_run, true) {
-                        tokio::task::yield_now().await;
-                    }
-                    let run = match found {
-                        Some(run) => run,
-                        None => Box::pin(runs.run(call, &pinned)).await?,
-                    };
-                    bytes += run.bytes;
-                    next = call.adopt(run);
+                let found = runs.find(call, pinned.index());
+                if found.is_none() && std::mem::replace(&mut has_run, true) {
+                    tokio::task::yield_now().await;
                 }
+                let run = match found {
+                    Some(run) => run,
+                    None => Box::pin(runs.run(call, &pinned)).await?,
+                };
+                bytes += call.run.insert(run).bytes;
             }
         }
         Ok(pinned.state.applied)
@@ -168,7 +161,7 @@ impl LocalSubscription {
     fn changes(&self, poll: &LivePoll, applied: &AppliedState) -> Vec<LiveAnswer> {
         let (mut room, mut changes) = (ANSWERS_BYTES_MAX, Vec::new());
         for (position, (call, known)) in self.calls.iter().zip(&poll.calls).enumerate() {
-            let run = call.answering_run().filter(|run| run.answer.size_bytes() <= room);
+            let run = call.run.as_ref().filter(|run| run.answer.size_bytes() <= room);
             room -= run.map_or(0, |run| run.answer.size_bytes());
             let answer = if let Some(run) = run { &run.answer } else { &no_room() };
             if answer.hash != known.hash {
@@ -183,9 +176,6 @@ impl LocalSubscription {
 
     /// Keeps the current runs until `deadline_ms`, for a stream that will subscribe again.
     pub async fn linger(mut self, deadline_ms: u64) {
-        // A verdict stays useful when the rest of its call is outdated.
-        let rests = Vec::from_iter(self.calls.iter_mut().filter_map(|call| call.rest.take()));
-        self.calls.extend(rests.into_iter().map(|rest| *rest));
         self.calls.iter_mut().for_each(|call| call.refresh_ms = None);
         while !self.calls.is_empty() && self.runs.server.now_ms() < deadline_ms {
             self.changed(deadline_ms).await;

@@ -33,7 +33,7 @@ impl LongFunctions {
 }
 
 /// The hash of the function's name in a typed request.
-pub(super) fn function_of(request: &[u8]) -> Option<u64> {
+fn function_of(request: &[u8]) -> Option<u64> {
     let name = request.strip_prefix(b"{\"")?.split(|byte| *byte == b'"').next()?;
     Some(FixedState::default().hash_one(name))
 }

@@ -1,13 +1,11 @@
 //! Queries of stored machines: in parallel, on the published view.
 
 mod reuse;
-mod sharing_notices;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use self::sharing_notices::SharingNotices;
 use super::calls::{CallKind, QueryRun};
 use super::long_functions::LongFunctions;
 use super::machine::{answered, exhausted};
@@ -18,7 +16,7 @@ use crate::error::Error;
 use crate::id::Digest;
 use crate::machine::call::CallState;
 use crate::machine::guest::{Ending, QueryView};
-use crate::machine::observation::{Observation, SharingObstacle};
+use crate::machine::observation::Observation;
 use crate::machine::versions;
 use crate::machine::view::View;
 use crate::messages::QueryResponse;
@@ -38,10 +36,9 @@ pub struct StoredQueries {
     /// For `builtin:kv`.
     key_counts: KeyCounts,
     long: LongFunctions,
-    /// The same for recorded runs, whose fresh instances need more fuel: without a verdict, and with one.
-    long_when_fresh: [LongFunctions; 2],
+    /// The same for recorded runs, whose fresh instances need more fuel.
+    long_when_fresh: LongFunctions,
     scope: CacheScope,
-    notices: SharingNotices,
 }
 
 /// A live or repeated query, with the state that it reads.
@@ -49,8 +46,6 @@ pub struct RecordedQuery {
     pub state: Arc<ReadState>,
     pub user: Arc<str>,
     pub request: Bytes,
-    /// The verdict of its access check for this user and state, if an earlier run has ended with one.
-    pub verdict: Option<bool>,
     /// For a time check, which is neither logged nor counted: how far its clock is ahead.
     pub check_ahead_ms: Option<u64>,
 }
@@ -61,8 +56,6 @@ pub struct RecordedOutcome {
     /// Whether it has asked for its user.
     pub is_personal: bool,
     pub reads: ReadSet,
-    /// Set if the run has ended with the verdict of an access check. Its answer is empty then.
-    pub verdict: Option<bool>,
     /// Whether the node has observed that only its reads and its user can change the outcome.
     pub is_reusable: bool,
 }
@@ -70,7 +63,7 @@ pub struct RecordedOutcome {
 impl RecordedOutcome {
     /// The outcome of a run that has received its position.
     pub fn unobserved(outcome: LiveOutcome, is_personal: bool, reads: ReadSet) -> RecordedOutcome {
-        RecordedOutcome { outcome, is_personal, reads, verdict: None, is_reusable: false }
+        RecordedOutcome { outcome, is_personal, reads, is_reusable: false }
     }
 }
 
@@ -84,8 +77,8 @@ pub enum LiveBudget {
 impl StoredQueries {
     /// Queries of a machine with these components.
     pub fn new(components: MachineComponents) -> StoredQueries {
-        let (key_counts, long, long_when_fresh, scope, notices) = Default::default();
-        StoredQueries { pools: Pools::new(components), key_counts, long, long_when_fresh, scope, notices }
+        let (key_counts, long, long_when_fresh, scope) = Default::default();
+        StoredQueries { pools: Pools::new(components), key_counts, long, long_when_fresh, scope }
     }
 
     /// Runs a query of a user within `budget`. The name is empty if there is none. Returns `None` if the
@@ -180,7 +173,7 @@ impl StoredQueries {
         kind: CallKind,
         replica: &Replica,
         context: &NodeContext,
-        RecordedQuery { state, user, request, verdict, check_ahead_ms }: &RecordedQuery,
+        RecordedQuery { state, user, request, check_ahead_ms }: &RecordedQuery,
         attempt: LiveBudget,
     ) -> Result<Option<RecordedOutcome>, Error> {
         let (LiveBudget::Short(budget) | LiveBudget::Full(budget)) = attempt;
@@ -199,49 +192,32 @@ impl StoredQueries {
             let ending = native_kv::query(&view, seen, &state.applied, request, budget.time(), &counts);
             return Ok(is_final(&ending).then(|| recorded(ending, false)));
         }
-        let long = &self.long_when_fresh[usize::from(verdict.is_some())];
-        if is_short && (self.pools.present(module).is_none() || long.contains(request)) {
+        if is_short && (self.pools.present(module).is_none() || self.long_when_fresh.contains(request)) {
             return Ok(None);
         }
         let (pool, run) = (self.pools.ready(module)?, QueryRun::begin(kind, replica, context));
         let is_live = kind == CallKind::Live;
         // Those who share the run must not learn the random bytes of its user's other queries.
         let label = if is_live { blake3::hash(request).to_string() } else { String::new() };
-        let begin = |view| {
-            CallState::for_query(view, seen, &state.applied).with_user(user).with_random_label(label.clone())
+        let begun = CallState::for_query(view, seen, &state.applied).with_user(user).with_random_label(label);
+        let (mut call_state, ending) = match pool.1.is_observable() {
+            true => pool.1.query_once(begun.with_observation(Observation::default()), seen, request, budget),
+            false => pool.1.query_fresh(begun, seen, request, budget),
         };
-        let whole = |view| pool.1.query_fresh(begin(view), seen, request, budget);
-        let observed = || begin(view.clone()).with_observation(Observation::new(*verdict));
-        let (mut call_state, mut ending) = match pool.1.is_observable() {
-            true => pool.1.query_once(observed(), seen, request, budget),
-            false => whole(view.clone()),
-        };
-        let mut obstacle = call_state.observation().and_then(|it| it.obstacle(call_state.was_user_asked()));
-        // A check that sets a variable must not be skipped. The whole run is then this user's alone.
-        if verdict.is_some() && is_final(&ending) && !is_same(&ending, &whole(state.view.clone()).1) {
-            (call_state, ending) = whole(view);
-            obstacle = Some(SharingObstacle::SideEffect);
-        }
-        long.set(request, last_query_fuel() >= SHORT_QUERY_FUEL);
-        let verdict = call_state.observation().and_then(Observation::verdict);
-        let ending = if verdict.is_some() { Ending::Answer(Bytes::new()) } else { ending };
+        self.long_when_fresh.set(request, last_query_fuel() >= SHORT_QUERY_FUEL);
         if !is_final(&ending) {
             return Ok(None);
         }
-        let (is_personal, mut lines) = (call_state.was_user_asked(), call_state.take_log_lines());
+        let (is_personal, lines) = (call_state.was_user_asked(), call_state.take_log_lines());
         // An author who prints expects a line for each call.
         let is_reusable = matches!(ending, Ending::Answer(_) | Ending::Refused(_))
             && call_state.observation().is_some_and(|observation| !observation.is_volatile())
             && lines.is_empty();
-        // A plain query counts once, with the run that answers it.
-        if check_ahead_ms.is_none() && (is_live || verdict.is_none() || !lines.is_empty()) {
+        if check_ahead_ms.is_none() {
             let user = if is_personal || !is_live { &**user } else { "" };
-            if let (Some(obstacle), Ending::Answer(_)) = (obstacle, &ending) {
-                lines.extend(self.notices.line_for(module, request, obstacle));
-            }
             run.end(&state.applied, (user, &request[..]), lines, &ending);
         }
-        Ok(Some(RecordedOutcome { verdict, is_reusable, ..recorded(ending, is_personal) }))
+        Ok(Some(RecordedOutcome { is_reusable, ..recorded(ending, is_personal) }))
     }
 
     fn query_natively(
@@ -277,14 +253,6 @@ fn seen(read_state: &ReadState, replica: &Replica, context: &NodeContext) -> Que
 
 fn call_state(read_state: &ReadState, seen: QueryView, user: &str) -> CallState {
     CallState::for_query(read_state.view.clone(), seen, &read_state.applied).with_user(user)
-}
-
-fn is_same(first: &Ending, second: &Ending) -> bool {
-    match (first, second) {
-        (Ending::Answer(first), Ending::Answer(second)) => first == second,
-        (Ending::Refused(first), Ending::Refused(second)) => first == second,
-        _ => false,
-    }
 }
 
 fn is_exhausted(ending: &Ending) -> bool {

@@ -1,4 +1,4 @@
-//! Answers that are reused for repeated queries, and runs that are shared after an access check.
+//! Answers that are reused for repeated queries, and the personal runs of queries with an access check.
 
 mod histories;
 
@@ -153,7 +153,7 @@ async fn answers_during_writes_are_those_of_their_index() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_answer_is_shared_after_an_access_check_that_changes_a_variable() {
+async fn a_reused_answer_reflects_the_writes_of_its_access_check() {
     let node = Node::temporary(&[]).with_machine("m", &component("rooms"));
     let client = Client::new([&node.client]).unwrap();
     for expected in ["false", "true"] {
@@ -168,24 +168,22 @@ async fn no_answer_is_shared_after_an_access_check_that_changes_a_variable() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_log_says_once_why_users_share_no_run_after_an_access_check() {
-    let node = Node::temporary(&[]).with_machine("m", &component("rooms"));
-    let client = Client::new([&node.client]).unwrap();
-    let flagged = |place: &str| format!(r#"{{"flagged":{{"place":"{place}"}}}}"#);
-    apply(&client, &membership("join", 9, "")).await;
-    for (request, side_effects, personal) in [
-        (page("private", 9, 1), 0, 0),
-        (page("unshared", 9, 1), 0, 0),
-        // This check outgrows the first buffer of the library's allocator.
-        (flagged("nowhere"), 0, 0),
-        (flagged("static"), 1, 0),
-        (flagged("local"), 1, 0),
-        (bare("memberships"), 1, 1),
-    ] {
-        ask_thrice(&client, &request).await;
-        let log = node.run(["machine", "logs", "m"]).ok().to_owned();
-        let counts = ["changes a variable", "reads the user after"].map(|text| log.matches(text).count());
-        assert_eq!(counts, [side_effects, personal], "{request}: {log}");
+async fn an_answer_after_an_access_check_is_reused_only_for_its_user() {
+    let (shop, latest) = (shop(), page("private", 0, 1));
+    let root = client_of(&shop.node, &shop.root);
+    apply(&root, &post(0, 1, "hello")).await;
+    for user in ["ann", "bob"] {
+        apply(&root, &membership("join", 0, &format!("shop:{user}"))).await;
+    }
+    // Each user's second run is recorded, and answers the third call.
+    for (users, (user, expected)) in
+        (1..).zip([("ann", r#"["hello"]"#), ("bob", r#"["hello"]"#), ("eve", REFUSED)])
+    {
+        let client = client_of(&shop.node, &shop.provider.token(1, user));
+        assert_eq!(ask_thrice(&client, &latest).await, expected);
+        let counts =
+            ["query_cache_hits", "query_cache_recordings"].map(|it| counter(&shop.node, &shop.root, it));
+        assert_eq!(counts, [users, users], "after {user}");
     }
 }
 
@@ -221,7 +219,7 @@ async fn a_personal_answer_serves_only_an_equal_user_with_equal_claims() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_share_one_run_and_a_removed_member_gets_no_later_message() {
+async fn each_member_has_a_run_and_a_removed_one_gets_no_later_message() {
     let (shop, mut members) = (shop(), Vec::new());
     let (node, root) = (&shop.node, client_of(&shop.node, &shop.root));
     let count = |name: &str| counter(node, &shop.root, name);
@@ -232,11 +230,11 @@ async fn members_share_one_run_and_a_removed_member_gets_no_later_message() {
         apply(&root, &membership("join", 0, &format!("shop:{number}"))).await;
         members.push(subscribe(&number.to_string()).await);
     }
-    let (mut guest, before) = (subscribe("guest").await, count("live_runs"));
+    let (guest, before) = (subscribe("guest").await, count("live_runs"));
     assert_eq!(guest.answers, [REFUSED]);
     apply(&root, &post(0, 1, "hello")).await;
     join_all(members.iter_mut().map(|member| member.until(0, "hello"))).await;
-    assert_eq!(count("live_runs"), before + 1);
+    assert_eq!(count("live_runs"), before + 20);
 
     let (mut removed, left) = (members.remove(0), apply(&root, &membership("leave", 0, "shop:0")).await);
     apply(&root, &post(0, 2, "secret")).await;
@@ -245,9 +243,27 @@ async fn members_share_one_run_and_a_removed_member_gets_no_later_message() {
     }
     assert_eq!(removed.answers, [REFUSED]);
     join_all(members.iter_mut().map(|member| member.until(0, "secret"))).await;
-    assert_eq!((count("live_runs"), count("live_time_checks")), (before + 3, 0));
+    assert_eq!((count("live_runs"), count("live_time_checks")), (before + 40, 0));
+}
 
-    apply(&root, r#"{"join":{"room":0,"user":"shop:guest","for-ms":5000}}"#).await;
-    guest.until(0, "secret").await;
-    guest.until(0, REFUSED).await;
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_whose_access_ends_by_the_clock_gets_no_later_message() {
+    // Between two time checks, which come each second.
+    const MEMBERSHIP_MS: u64 = 5_300;
+    let shop = shop();
+    let (root, token) = (client_of(&shop.node, &shop.root), shop.provider.token(1, "ann"));
+    let now_ms = async || ask(&root, &bare("time")).await.1.trim_matches('"').parse::<u64>().unwrap();
+    apply(&root, &post(0, 1, "early")).await;
+    let mut member = Subscriber::new("m", &[page("private", 0, 50)]).with_token(&token).at(&shop.node).await;
+    apply(&root, &format!(r#"{{"join":{{"room":0,"user":"shop:ann","for-ms":{MEMBERSHIP_MS}}}}}"#)).await;
+    let end_ms = now_ms().await + MEMBERSHIP_MS;
+    member.until(0, "early").await;
+    while now_ms().await < end_ms {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    apply(&root, &post(0, 2, "late")).await;
+    while member.answers != [REFUSED] {
+        assert_eq!(member.answers, [r#"["early"]"#]);
+        member.next().await.unwrap();
+    }
 }

@@ -51,21 +51,17 @@ pub struct QueryKey {
 }
 
 impl QueryKey {
-    /// `user` has the roles and claims. With a `verdict`, it names the run after the access check.
-    pub fn new(scope: &CacheScope, (user, request): (&str, &[u8]), verdict: Option<bool>) -> QueryKey {
+    /// `user` has the roles and claims.
+    pub fn new(scope: &CacheScope, (user, request): (&str, &[u8])) -> QueryKey {
         let mut hasher = blake3::Hasher::new();
-        hasher.update(&scope.0.to_le_bytes()).update(&[verdict.map_or(2, u8::from)]).update(request);
+        hasher.update(&scope.0.to_le_bytes()).update(request);
         let shared: Hash = hasher.finalize().into();
         QueryKey { shared, personal: blake3::keyed_hash(&shared, user.as_bytes()).into() }
     }
 }
 
 /// How a run has ended.
-#[derive(Clone)]
-pub enum CachedOutcome {
-    Verdict(bool),
-    Answer(Result<Bytes, Refusal>),
-}
+type CachedOutcome = Result<Bytes, Refusal>;
 
 struct CacheEntry {
     hash: Hash,
@@ -168,11 +164,7 @@ impl QueryCache {
 
     /// Keeps the outcome of a run, unless it is too large or outdated already.
     pub fn insert(&self, key: &QueryKey, is_personal: bool, outcome: CachedOutcome, reads: TrackedReads) {
-        let outcome_bytes = match &outcome {
-            CachedOutcome::Verdict(_) => 0,
-            CachedOutcome::Answer(Ok(answer)) => answer.len(),
-            CachedOutcome::Answer(Err(refusal)) => refusal.message.len(),
-        };
+        let outcome_bytes = outcome.as_ref().map_or_else(|refusal| refusal.message.len(), Bytes::len);
         let bytes = ENTRY_OVERHEAD_BYTES + outcome_bytes + reads.reads().size_bytes();
         if bytes > self.bytes_max / ENTRIES_MIN || reads.is_outdated() {
             return;

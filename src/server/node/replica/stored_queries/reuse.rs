@@ -7,7 +7,7 @@ use crate::messages::QueryResponse;
 use crate::node::replica::Replica;
 use crate::node::replica::calls::{CallKind, QueryRun};
 use crate::node::replica::context::NodeContext;
-use crate::node::replica::query_cache::{CachedOutcome, QueryKey};
+use crate::node::replica::query_cache::QueryKey;
 use crate::time;
 
 impl StoredQueries {
@@ -18,30 +18,20 @@ impl StoredQueries {
         context: &NodeContext,
         asked: (&str, &[u8]),
     ) -> Option<QueryResponse> {
-        if !self.pools.is_observable() {
-            return None;
-        }
+        let key = self.key_of(asked)?;
         let state = replica.read_state();
         let AppliedState { index, revision, .. } = state.applied;
-        let mut verdict = None;
-        loop {
-            match context.query_cache.get(&QueryKey::new(&self.scope, asked, verdict), index)? {
-                CachedOutcome::Verdict(found) => verdict = Some(found),
-                CachedOutcome::Answer(outcome) => {
-                    QueryRun::count_reused(replica, context, &state.applied, asked.1, outcome.is_ok());
-                    return Some(QueryResponse { index, revision, outcome });
-                }
-            }
-        }
+        let outcome = context.query_cache.get(&key, index)?;
+        QueryRun::count_reused(replica, context, &state.applied, asked.1, outcome.is_ok());
+        Some(QueryResponse { index, revision, outcome })
     }
 
     /// The key of a query, if the machine's component lets the node reuse its runs.
     pub(super) fn key_of(&self, asked: (&str, &[u8])) -> Option<QueryKey> {
-        self.pools.is_observable().then(|| QueryKey::new(&self.scope, asked, None))
+        self.pools.is_observable().then(|| QueryKey::new(&self.scope, asked))
     }
 
-    /// Runs the parts of a query that the cache lacks, all on one state, and keeps them. Returns `None` if a
-    /// short attempt does not suffice.
+    /// Runs a query, and keeps its outcome. Returns `None` if a short attempt does not suffice.
     pub(super) fn query_and_keep(
         &self,
         replica: &Replica,
@@ -51,39 +41,27 @@ impl StoredQueries {
     ) -> Result<Option<QueryResponse>, Error> {
         let pinned = replica.tracker.get_or_start(time::seed).pin(|| replica.read_state());
         let AppliedState { index, revision, .. } = pinned.state.applied;
-        let mut query = RecordedQuery {
+        let (cache, key) = (&context.query_cache, QueryKey::new(&self.scope, asked));
+        // An equal query may have run while this one has waited.
+        if let Some(outcome) = cache.get(&key, index) {
+            QueryRun::count_reused(replica, context, &pinned.state.applied, request, outcome.is_ok());
+            return Ok(Some(QueryResponse { index, revision, outcome }));
+        }
+        let query = RecordedQuery {
             state: pinned.state.clone(),
             user: user.into(),
             request: request.to_vec().into(),
-            verdict: None,
             check_ahead_ms: None,
         };
-        loop {
-            let (cache, key) = (&context.query_cache, QueryKey::new(&self.scope, asked, query.verdict));
-            let outcome = if let Some(outcome) = cache.get(&key, index) {
-                if let CachedOutcome::Answer(outcome) = &outcome {
-                    QueryRun::count_reused(replica, context, &query.state.applied, request, outcome.is_ok());
-                }
-                outcome
-            } else {
-                let Some(run) = self.record(CallKind::Query, replica, context, &query, attempt)? else {
-                    return Ok(None);
-                };
-                context.metrics.query_cache.recordings.inc();
-                cache.admission.note_miss(&key, run.is_personal);
-                let outcome = run.verdict.map_or(CachedOutcome::Answer(run.outcome?), CachedOutcome::Verdict);
-                if run.is_reusable {
-                    cache.insert(&key, run.is_personal, outcome.clone(), pinned.track_silently(run.reads));
-                }
-                outcome
-            };
-            match outcome {
-                // A run that receives a verdict reports none, so the loop ends.
-                CachedOutcome::Verdict(verdict) => query.verdict = Some(verdict),
-                CachedOutcome::Answer(outcome) => {
-                    return Ok(Some(QueryResponse { index, revision, outcome }));
-                }
-            }
+        let Some(run) = self.record(CallKind::Query, replica, context, &query, attempt)? else {
+            return Ok(None);
+        };
+        context.metrics.query_cache.recordings.inc();
+        cache.admission.note_miss(&key, run.is_personal);
+        let outcome = run.outcome?;
+        if run.is_reusable {
+            cache.insert(&key, run.is_personal, outcome.clone(), pinned.track_silently(run.reads));
         }
+        Ok(Some(QueryResponse { index, revision, outcome }))
     }
 }
