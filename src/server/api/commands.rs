@@ -8,6 +8,7 @@ use tonic::codegen::http;
 use super::audit;
 use super::auth::Caller;
 use crate::error::Error;
+use crate::interface::FunctionKind;
 use crate::machine::outcome::Outcome;
 use crate::messages::{Applied, Consistency, QueryResponse};
 use crate::node::Node;
@@ -26,6 +27,7 @@ pub(super) async fn apply(
 ) -> Result<(Applied, Option<String>), Error> {
     let machine = machine?;
     let redact = |error| caller.redact(&node, &machine, error);
+    let rules_revision = node.rules_revision();
     let command = match caller.admit_command(&node, &machine, command).await {
         Err(why) if numbered.is_some() != idempotency_key.is_some() => {
             let rejection = reject(&node, &caller, &machine, (numbered, idempotency_key.as_deref()), why);
@@ -44,15 +46,37 @@ pub(super) async fn apply(
     // A trace costs every node work, and slows its batch down.
     let trace = trace.filter(|_| !caller.is_stranger());
     let (span, within) = trace.map(|trace| trace.request("command", &machine)).unzip();
+    // Only the commands of strangers wait for a turn.
+    let in_turn =
+        caller.is_stranger().then(|| with_admission(&node, &caller, &machine, &command, rules_revision));
+    let sender = in_turn.as_ref().unwrap_or(&node);
     let applied = match &idempotency_key {
         // Boxed, so that the futures of all commands stay small.
-        Some(key) => Box::pin(node.apply_idempotent(&machine, command, key, within)).await,
-        None => node.apply_explained(&machine, command, numbered.map(Into::into), within).await,
+        Some(key) => Box::pin(sender.apply_idempotent(&machine, command, key, within)).await,
+        None => sender.apply_explained(&machine, command, numbered.map(Into::into), within).await,
     };
     drop(span);
     let (applied, reason) = applied.map_err(redact)?;
     audit::note_outcome(&applied.outcome);
     Ok((applied, reason.filter(|_| caller.sees_internals(&node, &machine))))
+}
+
+/// A handle that authorizes a command again if the rules change before its turn.
+fn with_admission(
+    node: &Node,
+    caller: &Caller,
+    machine: &Arc<str>,
+    command: &Bytes,
+    rules_revision: u64,
+) -> Node {
+    let call = (node.clone(), caller.clone(), machine.clone(), command.clone());
+    node.with_admission(rules_revision, move || {
+        let (node, caller, machine, command) = call.clone();
+        async move {
+            caller.check_again(&node, &machine, FunctionKind::Command, &command).await?;
+            Ok::<_, Error>(caller.through(&node))
+        }
+    })
 }
 
 /// The fate of earlier attempts at a call that does not fit its machine.
@@ -144,14 +168,40 @@ pub(super) async fn query(
 ) -> Result<QueryResponse, Error> {
     let machine = machine?;
     let redact = |error| caller.redact(&node, &machine, error);
+    let rules_revision = node.rules_revision();
     let request = caller.admit_query(&node, &machine, request).await.map_err(redact)?;
     let _span = trace.filter(|_| !caller.is_stranger()).map(|trace| trace.request("query", &machine).0);
     check_query(&request, request_bytes_max)?;
-    let answered = node.query(&machine, request, consistency?).await.map_err(redact)?;
+    let consistency = consistency?;
+    let mut answered = node.query(&machine, request.clone(), consistency).await.map_err(redact)?;
+    if node.rules_revision() != rules_revision {
+        let confirmed = authorize_answer(node.clone(), &caller, &machine, (request, consistency), answered);
+        answered = Box::pin(confirmed).await.map_err(redact)?;
+    }
     if answered.outcome.is_err() {
         audit::note_refusal();
     }
     Ok(answered)
+}
+
+/// Authorizes a query during which the rules have changed, and repeats it if its caller has other roles now.
+/// This follows the run, so that it covers each queue in which the query has waited, at any node.
+async fn authorize_answer(
+    mut node: Node,
+    caller: &Caller,
+    machine: &str,
+    (request, consistency): (Bytes, Consistency),
+    mut answered: QueryResponse,
+) -> Result<QueryResponse, Error> {
+    loop {
+        caller.check_again(&node, machine, FunctionKind::Query, &request).await?;
+        let present = caller.through(&node);
+        if present.principal(machine) == node.principal(machine) {
+            return Ok(answered);
+        }
+        node = present;
+        answered = node.query(machine, request.clone(), consistency).await?;
+    }
 }
 
 fn check_query(request: &[u8], bytes_max: u64) -> Result<(), Error> {

@@ -128,6 +128,7 @@ impl LiveStream {
             encoder,
             admitted: Vec::new(),
             rejected: Vec::new(),
+            rules_revision: 0,
             is_throttled: false,
             demand: Arc::default(),
             is_asked: false,
@@ -222,6 +223,8 @@ struct StreamRounds {
     admitted: Vec<(usize, Bytes)>,
     /// The errors of the other calls, until they are sent.
     rejected: Vec<LiveAnswer>,
+    /// The revision of the rules before the calls were last checked.
+    rules_revision: u64,
     /// Whether a call was rejected only for now, because the caller has caused too many crashes.
     is_throttled: bool,
     demand: Arc<Notify>,
@@ -238,7 +241,7 @@ impl StreamRounds {
         let node = self.caller.through(&self.context.node);
         loop {
             self.admit().await?;
-            let Some(update) = self.feed.round().await? else { continue };
+            let Some(update) = self.authorized_round().await? else { continue };
             for answer in update.answers.iter().filter(|it| matches!(it.outcome, Err(Error::Guest(_)))) {
                 node.count_crash(&self.machine, &self.admitted[answer.call].1);
             }
@@ -294,7 +297,7 @@ impl StreamRounds {
             Box::pin(self.admit()).await?;
         }
         // Boxed, so that a stream that waits takes little memory.
-        if let Some(update) = Box::pin(self.feed.round()).await? {
+        if let Some(update) = Box::pin(self.authorized_round()).await? {
             self.is_asked = false;
             let update = self.complete(update);
             let encoded = Box::pin(self.encoder.encode(update)).await?;
@@ -303,9 +306,22 @@ impl StreamRounds {
         Ok(())
     }
 
+    /// Runs a round. It may wait for its turn, so it is repeated if the rules have changed meanwhile.
+    async fn authorized_round(&mut self) -> Result<Option<LiveUpdate>, Error> {
+        loop {
+            let Some(update) = self.feed.round().await? else { return Ok(None) };
+            if self.context.node.rules_revision() == self.rules_revision {
+                return Ok(Some(update));
+            }
+            self.feed.take_back(&update);
+            Box::pin(self.admit()).await?;
+        }
+    }
+
     /// Checks and encodes all calls, and passes the good ones to the feed. Fails if the caller has lost the
     /// right to all of them.
     async fn admit(&mut self) -> Result<(), Error> {
+        self.rules_revision = self.context.node.rules_revision();
         self.caller.check_known(&self.context.node, &self.machine)?;
         let node = self.caller.through(&self.context.node);
         let (mut admitted, mut rejected, mut calls, mut lost) = (Vec::new(), Vec::new(), Vec::new(), None);

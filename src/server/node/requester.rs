@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use super::allowance::{Allowance, Stranger, SubscriptionPermit, UsageTable};
@@ -20,11 +21,21 @@ pub(in crate::node) struct Requester {
     user: Option<Arc<str>>,
     /// The limits of a stranger, at the node that its client talks to.
     allowance: Option<Arc<(Allowance, Clock)>>,
+    /// That of a stranger's command, at the same node.
+    admission: Option<Arc<CommandAdmission>>,
+}
+
+/// The decision that has let a command in, which may be outdated when its turn comes.
+pub(in crate::node) struct CommandAdmission {
+    /// The revision of the rules before the decision.
+    pub rules_revision: u64,
+    /// Decides again, and returns the requester with its present roles.
+    pub repeat: Box<dyn Fn() -> BoxFuture<'static, Result<Requester, Error>> + Send + Sync>,
 }
 
 impl Requester {
     /// No user: the node itself, or a client of a cluster without users.
-    pub const NONE: &Requester = &Requester { user: None, allowance: None };
+    pub const NONE: &Requester = &Requester { user: None, allowance: None, admission: None };
 
     /// The user of this name. Reserved names are escaped, wherever they may come from.
     pub fn user(name: Arc<str>) -> Requester {
@@ -38,7 +49,7 @@ impl Requester {
         if user.starts_with(table_editor::USER) {
             return Requester::user(user);
         }
-        Requester { user: Some(user), allowance: None }
+        Requester { user: Some(user), allowance: None, admission: None }
     }
 
     pub fn stranger(stranger: &Stranger<'_>, table: Arc<Mutex<UsageTable>>, clock: Clock) -> Requester {
@@ -47,12 +58,22 @@ impl Requester {
         Requester {
             user: Some(principal::pack(kind, &name, stranger.roles, stranger.claims).into()),
             allowance: Some(Arc::new((Allowance::new(stranger, table), clock))),
+            admission: None,
         }
+    }
+
+    pub fn with_admission(&self, admission: CommandAdmission) -> Requester {
+        Requester { admission: Some(Arc::new(admission)), ..self.clone() }
+    }
+
+    /// The admission of its command, unless the rules still have the revision at which it was given.
+    pub fn outdated_admission(&self, rules_revision: u64) -> Option<&CommandAdmission> {
+        self.admission.as_deref().filter(|admission| admission.rules_revision != rules_revision)
     }
 
     /// The reserved user that writes rows on behalf of this one.
     pub fn as_table_editor(&self) -> Requester {
-        Requester { user: Some(table_editor::user_for(self.name()).into()), allowance: None }
+        Requester { user: Some(table_editor::user_for(self.name()).into()), allowance: None, admission: None }
     }
 
     /// The user's name; empty if there is none.

@@ -68,6 +68,31 @@ impl Crowd {
         self.order().split(|label| label == "light").nth(1).unwrap().len()
     }
 
+    /// Fills Eve's share of unsent answers, so that her calls get no turn until the connection is closed.
+    fn hold_back_eve(&self) -> Connection {
+        let large = line("read", &json!({ "key": 0, "steps": 0, "padding": 800_000 }));
+        let unread = self.begin("eve", &large.repeat(60));
+        SOON.until("the share is full", || self.heaviest()["memory_bytes"].as_u64() > Some(14 << 20));
+        unread
+    }
+
+    /// Sends a call of Eve to `node`, and waits until a metric has counted it. Its answer is not read.
+    fn enqueue(&self, node: &Node, request: &str, headers: &[&str], body: &str) -> Connection {
+        let (name, counting) = match (request.starts_with("GET"), headers.contains(&ACCEPT)) {
+            (true, true) => ("statehouse_live_subscriptions ", &self.0.node),
+            (true, false) => ("statehouse_queries_total ", &self.0.node),
+            (false, _) => ("statehouse_commands_total ", node),
+        };
+        let count = || {
+            let page = send(&counting.http, "GET /metrics", &[&bearer(&self.0.root)], "");
+            page.ok().lines().find_map(|line| line.strip_prefix(name)).expect(name).parse::<u64>().unwrap()
+        };
+        let (before, eve, mut connection) = (count(), self.header("eve"), Connection::open(&node.http));
+        connection.write(request, &[headers, &[eve.as_str()]].concat(), body.as_bytes());
+        SOON.until("the call has arrived", || count() > before);
+        connection
+    }
+
     fn heaviest(&self) -> Value {
         self.0.run("user top --json").json()["users"][0].clone()
     }
@@ -162,6 +187,54 @@ fn a_ban_refuses_the_queries_that_wait() {
     crowd.0.run("user ban shop:eve").ok();
     let before = crowd.count("heavy");
     assert!(successes(batch) <= before + 1 && before < 140);
+}
+
+#[test]
+fn a_revoked_grant_refuses_the_calls_that_wait_also_if_they_were_forwarded() {
+    let (node, folder) = (Node::temporary(&[]), directory());
+    let module = component("chores");
+    node.run(["machine", "create", "chores", "--module", &module, "--replicas", "1", "--timeout", "300"])
+        .ok();
+    let crowd = Crowd(Shop::on(node));
+    crowd.0.run("role grant customer call --machine chores --function *").ok();
+    let mut second = join(&crowd.0.node, folder.path());
+    let second = Node::start(second.args(["--http", "127.0.0.1:0"]).env("STATEHOUSE_TOKEN", &crowd.0.root));
+    let (query, command) = (format!("GET {PATH}/read?key=1&steps=0&padding=0"), format!("POST {PATH}/add"));
+    // The second node learns the machine's interface.
+    send(&second.http, &query, &[&crowd.header("bob")], "").ok();
+
+    let unread = crowd.hold_back_eve();
+    let mut forwarded_command = crowd.enqueue(&second, &command, &[], r#"{"key":1}"#);
+    let waiting = [
+        crowd.enqueue(&crowd.0.node, &command, &[], r#"{"key":1}"#),
+        crowd.enqueue(&crowd.0.node, &format!("GET {PATH}/mark?label=own"), &[], ""),
+        crowd.enqueue(&second, &format!("GET {PATH}/mark?label=forwarded"), &[], ""),
+        crowd.enqueue(&crowd.0.node, &query, &[ACCEPT], ""),
+    ];
+    crowd.0.run("role revoke customer call --machine chores --function *").ok();
+    drop(unread);
+    assert_eq!(waiting.map(|mut call| call.read().status), [403; 4]);
+    forwarded_command.read().problem(503, "UNAVAILABLE", &[]);
+    send(&second.http, &command, &[&crowd.header("eve")], r#"{"key":1}"#).problem(
+        403,
+        "PERMISSION_DENIED",
+        &[],
+    );
+    assert_eq!(send(&second.http, &query, &[&bearer(&crowd.0.root)], "").json(), "0");
+}
+
+#[test]
+fn calls_that_have_waited_run_with_the_present_roles() {
+    let crowd = Crowd::on(Node::temporary(&[]));
+    let unread = crowd.hold_back_eve();
+    let waiting = ["POST /v1/machines/app/sign-in", "GET /v1/machines/app/whoami"]
+        .map(|request| crowd.enqueue(&crowd.0.node, request, &[], ""));
+    crowd.0.run("issuer set shop --role visitor").ok();
+    drop(unread);
+    assert_eq!(
+        waiting.map(|mut call| call.read().json()["roles"].clone()),
+        [json!(["visitor"]), json!(["visitor"])]
+    );
 }
 
 #[test]

@@ -95,6 +95,22 @@ impl Caller {
         }
     }
 
+    /// Checks an input that was admitted before the rules changed.
+    pub async fn check_again(
+        &self,
+        node: &Node,
+        machine: &str,
+        kind: FunctionKind,
+        input: &[u8],
+    ) -> Result<(), Error> {
+        let members = str::from_utf8(input).ok().and_then(|text| json_members(text).ok());
+        match (members.as_deref(), kind) {
+            (Some([(name, _)]), _) if !node.is_kv(machine) => Ok(self.check_call(node, machine, kind, name)?),
+            (_, FunctionKind::Command) => self.check_command(node, machine, input).await,
+            (_, FunctionKind::Query) => self.check_query(node, machine, input).await,
+        }
+    }
+
     /// Admits by the right `call` an input that the other rights have refused with `refusal`.
     async fn admit_as_call(
         &self,

@@ -1,7 +1,10 @@
 //! Lets the commands and queries of strangers take turns, by their accounts of work.
 //!
-//! Promise: a query that has begun is charged and its crash is counted, also if its caller has left.
+//! Promises: a query that has begun is charged and its crash is counted, also if its caller has left. A
+//! command does not outlast its right by waiting for its turn. Queries are authorized again by the API, after
+//! their run.
 
+use std::borrow::Cow;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -13,6 +16,7 @@ use tokio::task::unconstrained;
 use tokio::time::sleep;
 
 use super::Commands;
+use crate::access::{Issuer, Rules};
 use crate::error::Error;
 use crate::machine::batch::{Act, Operation};
 use crate::machine::outcome::Outcome;
@@ -45,7 +49,12 @@ impl Commands {
         let turn = account.command_turn(group, turns, function_id(&machine.record.name, command)).await?;
         // The commands before it may have crashed meanwhile.
         requester.check_crashes(&machine.record.name, command)?;
-        let mut ended = self.router.route(group, operation).await?;
+        let mut operation = Cow::Borrowed(operation);
+        if let Some(admission) = requester.outdated_admission(self.catalog.rules_revision()) {
+            let present = (admission.repeat)().await?;
+            self.router.set_user(&present, group, operation.to_mut());
+        }
+        let mut ended = self.router.route(group, &operation).await?;
         if let Outcome::Ok(answer) = &mut ended.applied.outcome {
             *answer = account.count_unsent(std::mem::take(answer));
         }
@@ -70,6 +79,7 @@ impl Commands {
         let (account, function) =
             (self.context.work.named(principal.name), function_id(&machine.record.name, command));
         let window = account.window_of(group);
+        let (rules, issuer) = (self.catalog.rules(), self.catalog.issuer(principal.issuer()));
         // Commands must enter the log in the order of their arrival, so the lock's first poll has to queue.
         let order = unconstrained(window.forwarded.lock()).await;
         // A former leader's own commands may hold the window while they wait for a turn at the sender.
@@ -83,6 +93,12 @@ impl Commands {
             turn = account.command_turn(group, Some(&open.turns), function) => turn?,
             () = deposed => return Err(Error::NotLeader { leader: None }),
         };
+        // Only the node that has the user's token can authorize the command again.
+        if issuer.is_some_and(|issuer| self.may_have_lost_rights(&issuer, &rules)) {
+            let why =
+                "roles have changed while the command waited for its turn; it was not applied: try again";
+            return Err(Error::Unavailable(why.into()));
+        }
         let first = poll_fn(|context| Poll::Ready(proposal.as_mut().poll(context))).await;
         drop(order);
         let ended = match first {
@@ -91,6 +107,21 @@ impl Commands {
         };
         turn.end(!is_known_kv(machine.module));
         Ok(ended)
+    }
+
+    /// Whether a user of `issuer` may have lost a role or a grant since it and the rules were as given.
+    fn may_have_lost_rights(&self, issuer: &Issuer, rules: &Rules) -> bool {
+        if self.catalog.rules_revision() == rules.settings.revision {
+            return false;
+        }
+        let present = self.catalog.rules();
+        let has_kept_grants = |name: &String| {
+            let kept = present.roles.get(name).map_or(&[][..], |role| &role.grants[..]);
+            rules.roles.get(name).is_none_or(|role| role.grants.iter().all(|grant| kept.contains(grant)))
+        };
+        let gives_same_roles = |now: Arc<Issuer>| now.roles == issuer.roles && now.rules == issuer.rules;
+        !self.catalog.issuer(&issuer.name).is_some_and(gives_same_roles)
+            || !issuer.all_roles().all(has_kept_grants)
     }
 
     /// While a query has waited, earlier queries may have crashed, or its user may have been banned.

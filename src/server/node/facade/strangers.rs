@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures_util::{FutureExt, TryFutureExt};
 use tokio::task::JoinSet;
 
 use super::Node;
@@ -15,6 +16,7 @@ use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::principal::{CallerKind, Principal};
 use crate::messages::{Applied, Consistency, QueryResponse};
 use crate::node::allowance::Stranger;
+use crate::node::requester::CommandAdmission;
 use crate::node::router::stream_order;
 use crate::node::work::WorkAccount;
 use crate::trace::TraceContext;
@@ -26,6 +28,21 @@ impl Node {
     /// A handle for the requests of a stranger, which counts them against its limits.
     pub(crate) fn for_stranger(&self, stranger: Stranger<'_>) -> Node {
         Node { parts: self.parts.clone(), requester: self.parts.users.requester_of(&stranger) }
+    }
+
+    /// A handle for one command, which was admitted at `rules_revision`. If the rules have changed when its
+    /// turn comes, `admit_again` refuses it, or returns a handle with the caller's present roles.
+    pub(crate) fn with_admission<F>(
+        &self,
+        rules_revision: u64,
+        admit_again: impl Fn() -> F + Send + Sync + 'static,
+    ) -> Node
+    where
+        F: Future<Output = Result<Node, Error>> + Send + 'static,
+    {
+        let repeat = Box::new(move || admit_again().map_ok(|node| node.requester.clone()).boxed());
+        let requester = self.requester.with_admission(CommandAdmission { rules_revision, repeat });
+        Node { parts: self.parts.clone(), requester }
     }
 
     /// The user as a machine sees it now, with the roles and claims.

@@ -23,6 +23,11 @@ impl Node {
         self.parts.base.catalog.has_rules()
     }
 
+    /// Rises with each change of users, roles, issuers or bans.
+    pub(crate) fn rules_revision(&self) -> u64 {
+        self.parts.base.catalog.rules_revision()
+    }
+
     /// Receives the revision of the rules whenever it changes.
     #[doc(hidden)]
     pub fn rules_changes(&self) -> watch::Receiver<u64> {

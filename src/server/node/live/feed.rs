@@ -117,6 +117,11 @@ impl LiveFeed {
         self.detach();
     }
 
+    /// Takes back an update that was not sent. The next round needs [`set_calls`](Self::set_calls) first.
+    pub fn take_back(&mut self, update: &LiveUpdate) {
+        self.is_reset |= update.is_reset;
+    }
+
     fn detach(&mut self) {
         self.relayed = None;
         *self.permit.lock() = None;

@@ -134,6 +134,11 @@ impl LocalCatalog {
         self.current.load().rules.settings.enabled
     }
 
+    /// Rises with each change of users, roles, issuers or bans.
+    pub fn rules_revision(&self) -> u64 {
+        self.current.load().rules.settings.revision
+    }
+
     /// Receives the revision of the rules whenever it changes.
     pub fn rules_changes(&self) -> watch::Receiver<u64> {
         self.rules_changes.subscribe()
