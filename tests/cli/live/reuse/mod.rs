@@ -251,10 +251,21 @@ async fn a_member_whose_access_ends_by_the_clock_gets_no_later_message() {
     // Between two time checks, which come each second.
     const MEMBERSHIP_MS: u64 = 5_300;
     let shop = shop();
-    let (root, token) = (client_of(&shop.node, &shop.root), shop.provider.token(1, "ann"));
+    let root = client_of(&shop.node, &shop.root);
+    let subscribe = |user: &str| {
+        Subscriber::new("m", &[page("private", 0, 50)])
+            .with_token(&shop.provider.token(1, user))
+            .at(&shop.node)
+    };
     let now_ms = async || ask(&root, &bare("time")).await.1.trim_matches('"').parse::<u64>().unwrap();
     apply(&root, &post(0, 1, "early")).await;
-    let mut member = Subscriber::new("m", &[page("private", 0, 50)]).with_token(&token).at(&shop.node).await;
+    // Their runs have the later message, and must not serve the former member.
+    let mut staying = Vec::new();
+    for number in 0..10 {
+        apply(&root, &membership("join", 0, &format!("shop:{number}"))).await;
+        staying.push(subscribe(&number.to_string()).await);
+    }
+    let mut member = subscribe("ann").await;
     apply(&root, &format!(r#"{{"join":{{"room":0,"user":"shop:ann","for-ms":{MEMBERSHIP_MS}}}}}"#)).await;
     let end_ms = now_ms().await + MEMBERSHIP_MS;
     member.until(0, "early").await;
@@ -262,6 +273,7 @@ async fn a_member_whose_access_ends_by_the_clock_gets_no_later_message() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     apply(&root, &post(0, 2, "late")).await;
+    join_all(staying.iter_mut().map(|other| other.until(0, "late"))).await;
     while member.answers != [REFUSED] {
         assert_eq!(member.answers, [r#"["early"]"#]);
         member.next().await.unwrap();
