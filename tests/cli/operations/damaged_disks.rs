@@ -246,6 +246,7 @@ fn replicas_that_commands_have_stopped_at_different_bad_rows_repair_each_other()
     for (node, number) in three.running().zip([1, 3, 5]) {
         assert_eq!(node.run(["kv", "get", &format!("k{number}")]).ok(), "new");
     }
+    (0..3).for_each(|number| assert!(!three.take(number).stop().contains("the only replica")));
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use indicatif::HumanBytes;
 
+use crate::catalog::Catalog;
 use crate::entry::GroupLog;
 use crate::error::{Error, Fault, REPAIR};
 use crate::id::{GroupId, Index};
@@ -98,6 +99,7 @@ fn open_unsalvaged(
         && !recorded.ends_with(EXAMINED)
         && attempts <= read_attempts + SPARING_ATTEMPTS
         && let Ok(opened) = open_damaged()
+        && damaged.keys().any(|group| !has_other_founders(*group, &logs[group], &opened.0))
     {
         tracing::warn!(problem, "the only replica of a machine is damaged: running without compactions");
         return Ok(Some(opened));
@@ -110,7 +112,15 @@ fn problem_in(record: &str) -> &str {
     record.trim_end_matches(EXAMINED).trim_end_matches(TOLERATED)
 }
 
-/// Whether neither another replica nor the log can supply a group's rows.
+/// Whether a group still has the replicas that it began with, and those are several. Its log then has no
+/// membership, and only the catalog names them.
+fn has_other_founders(group: GroupId, log: &GroupLog, state: &StateDb) -> bool {
+    let catalog = || Catalog::load(&*state.view(GroupId::CATALOG));
+    log.membership.1.voters.is_empty()
+        && catalog().is_ok_and(|catalog| catalog.machine_of(group).is_some_and(|it| it.founders.len() > 1))
+}
+
+/// Whether the log neither names another replica nor can supply a group's rows.
 fn is_only_copy(log: &GroupLog) -> bool {
     log.start.0 > Index(0) && log.membership.1.voters.len() < 2
 }
