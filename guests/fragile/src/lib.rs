@@ -1,6 +1,7 @@
 //! A resident machine for the tests of snapshots: a list of items, whose `save` or `restore` goes wrong above
 //! a chosen size. `mended` is this source without the feature `faults`. `hasty` has the feature `hasty`
-//! instead: its `restore` reads four bytes, and starts with an empty list.
+//! instead: its `restore` reads four bytes, and starts with an empty list. `careless` is a wrong correction:
+//! it stores texts in upper case, and its `restore` empties the list if `BYTES` is below 100.
 //!
 //! The configuration is empty, or `FAULT BYTES`. The [`Fault`] shows once a snapshot is larger than `BYTES`.
 //!
@@ -14,7 +15,7 @@
 //! | `version` | none | the name of the guest |
 //!
 //! The queries are `count`, `list` for the texts with one on each line, `bytes` for the size of all items,
-//! and `version`.
+//! and `version`. An upgrade with the argument `refuse` is refused.
 
 mod fault;
 mod snapshot;
@@ -22,7 +23,7 @@ mod snapshot;
 use std::hint::black_box;
 use std::io::{Read, Write};
 
-use statehouse_guest::{Answer, Change, Refusal, Resident, View};
+use statehouse_guest::{Answer, Change, Refusal, Resident, Upgrade, View};
 
 use fault::Fault;
 
@@ -72,6 +73,9 @@ impl Resident for List {
 
     fn command(&mut self, _: &Change, command: &[u8]) -> Answer {
         match first_word(command) {
+            (b"add", text) if cfg!(feature = "careless") => {
+                Ok(self.add(Item { is_text: true, bytes: text.to_ascii_uppercase() }))
+            }
             (b"add", text) => Ok(self.add(Item { is_text: true, bytes: text.to_vec() })),
             (b"grow", size) => {
                 let bytes = noise(self.items.len() as u64, number(size)?);
@@ -86,6 +90,10 @@ impl Resident for List {
             (b"version", _) => Ok(NAME.into()),
             (word, _) => Err(unknown("command", word)),
         }
+    }
+
+    fn upgraded(&mut self, _: &Change, upgrade: &Upgrade) -> Answer {
+        if upgrade.argument == b"refuse" { Err(unknown("argument", b"refuse")) } else { Ok(Vec::new()) }
     }
 
     fn query(&self, _: &View, request: &[u8]) -> Answer {

@@ -89,6 +89,7 @@ pub fn restore() -> io::Result<List> {
         list.items.push(Item { is_text: kind == TEXT, bytes });
     }
     match list.fault_at(size) {
+        _ if cfg!(feature = "careless") && list.sound_bytes < 100 => list.items.clear(),
         Fault::RestoreDrops => list.items.truncate(1),
         Fault::Unstable => list.restores += 1,
         _ => {}

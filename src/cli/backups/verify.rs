@@ -49,12 +49,19 @@ pub async fn verify(global: &Global, repository: &Repository) -> anyhow::Result<
         format!("the machine {:?} in {} was not started: {why}", snapshot.machine, snapshot.place())
     }));
     anyhow::ensure!(failures.is_empty(), [failures, lines].concat().join("\n"));
+    let backups = repository.backups().await?;
+    let incomplete = Vec::from_iter(backups.iter().filter(|it| !it.failures.is_empty()).map(|it| it.id()));
     if global.json {
         let not_started = not_started.iter().map(|(snapshot, why)| {
             json!({ "machine": snapshot.machine, "backups": snapshot.backups, "reason": why })
         });
         let not_started: Value = not_started.collect();
-        let result = json!({ "intact": true, "started_snapshots": started, "not_started": not_started });
+        let result = json!({
+            "intact": true,
+            "started_snapshots": started,
+            "not_started": not_started,
+            "incomplete": incomplete,
+        });
         return Ok(output::json(&result)?);
     }
     match lines.is_empty() {
@@ -62,6 +69,12 @@ pub async fn verify(global: &Global, repository: &Repository) -> anyhow::Result<
         false => output::line(format_args!(
             "all checksums match in {location}, but it is unknown whether all backups can be restored"
         ))?,
+    }
+    if let Some(last) = incomplete.last() {
+        let count = counted(incomplete.len() as u64, "backup");
+        output::line(format_args!(
+            "but {count}, most recently {last}, could not save every machine: see --list"
+        ))?;
     }
     if started > 0 {
         output::line(format_args!("started resident machines from {}", counted(started as u64, "snapshot")))?;

@@ -42,7 +42,7 @@ use super::outcome::{HostCode, Outcome, OutcomeAt};
 use super::versions::memory;
 use super::view::{MemoryView, Table, View};
 use crate::error::Fault;
-use crate::id::{Digest, Index};
+use crate::id::{ClusterVersion, Digest, Index};
 use crate::machine::failed_inputs::FailedInputs;
 use crate::machine::plan::{Overrun, Plans};
 
@@ -74,6 +74,12 @@ pub trait History {
     #[doc(hidden)]
     fn page(&self, after: Index, up_to: Index) -> Result<(Vec<(Index, Batch)>, Index), Fault> {
         Ok((self.batches(after, up_to)?, up_to))
+    }
+
+    /// Whether the snapshot at `index` took effect without a proof, as in releases up to 0.5.0.
+    #[doc(hidden)]
+    fn is_unproved(&self, _index: Index) -> bool {
+        false
     }
 
     /// The committed replacements that no snapshot covers, also those that are not applied yet.
@@ -192,8 +198,8 @@ pub struct Resident {
     /// What is known of batches that are not applied yet.
     plans: Plans,
     stand_ins: StandIns,
-    /// The index of a snapshot whose unread bytes were found to be harmless.
-    has_trailer: Option<Index>,
+    /// The index of a snapshot that was found to lose nothing.
+    checked_snapshot: Option<Index>,
 }
 
 impl Resident {
@@ -204,7 +210,7 @@ impl Resident {
             instance: None,
             plans: Plans::default(),
             stand_ins: StandIns::default(),
-            has_trailer: None,
+            checked_snapshot: None,
         }
     }
 
@@ -213,7 +219,7 @@ impl Resident {
         self.instance = None;
         self.plans.clear();
         self.stand_ins = StandIns::default();
-        self.has_trailer = None;
+        self.checked_snapshot = None;
     }
 
     /// Like [`forget`](Self::forget), but rebuilds the instance at once.
@@ -330,6 +336,9 @@ impl Resident {
         if let Some(former) = former
             && !matches!(applied.outcomes[..], [OutcomeAt { outcome: Outcome::Ok(_), .. }])
         {
+            if batch.version >= ClusterVersion::STAND_INS.0 {
+                self.check_way_back(applied_state, &state, budget)?;
+            }
             instance = self.made(former, index, budget)?;
             upgrade::go_back(instance.as_mut(), &state, view)?;
         }

@@ -118,6 +118,9 @@ struct HeaderRow {
     membership: MembershipRow,
     #[prost(string, tag = "7")]
     engine: String,
+    /// Whether a guest has restored the file before it took effect. Releases up to 0.5.0 ignore this.
+    #[prost(bool, tag = "8")]
+    is_proved: bool,
 }
 
 impl Header {
@@ -137,7 +140,7 @@ impl Header {
         )))
     }
 
-    fn encode(&self) -> Vec<u8> {
+    fn encode(&self, is_proved: bool) -> Vec<u8> {
         HeaderRow {
             format: FORMAT,
             group: self.group.0,
@@ -146,6 +149,7 @@ impl Header {
             term: self.term.0,
             membership: MembershipRow::new(self.head.index, &self.membership),
             engine: self.engine.clone(),
+            is_proved,
         }
         .encode_to_vec()
     }
@@ -188,7 +192,13 @@ impl Snapshots {
 
     /// Creates a snapshot. A group may have only one in progress.
     pub fn create(&self, header: &Header) -> Result<SnapshotWriter, Fault> {
-        SnapshotWriter::create(&self.directory, self.path(header.group, header.head.index), header)
+        SnapshotWriter::create(&self.directory, self.path(header.group, header.head.index), header, false)
+    }
+
+    /// The same for a snapshot that the caller lets a guest restore, before anything relies on it.
+    #[doc(hidden)]
+    pub fn create_proved(&self, header: &Header) -> Result<SnapshotWriter, Fault> {
+        SnapshotWriter::create(&self.directory, self.path(header.group, header.head.index), header, true)
     }
 
     /// Opens the snapshot of `group` at `index`.

@@ -123,8 +123,8 @@ fn deleting_rows_frees_the_full_disk_of_a_typed_machine() {
     let _disk = SmallDisk::mount(root.path(), "512m");
     let node = start(root.path(), "a", &["--bootstrap"]).with_machine("shop", &component("lots"));
     aging::import_lots(&node, 0..6_000).unwrap();
-    // Restarts remove the rows from the log. Later, that alone would free the disk. A node leaves a log of this
-    // size to RocksDB, which compacts at the fourth table file, and each start adds one.
+    // Restarts remove the rows from the log. Later, that alone would free the disk. A node leaves a log of
+    // this size to RocksDB, which compacts at the fourth table file, and each start adds one.
     node.stop();
     let log = root.path().join("a/log");
     let is_small = || bytes_of_files(&log, "sst") + bytes_of_files(&log, "log") < 4 << 20;

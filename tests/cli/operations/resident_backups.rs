@@ -176,11 +176,13 @@ fn a_machine_that_cannot_be_saved_is_backed_up_with_its_log() {
 fn a_machine_without_any_good_snapshot_fails_the_backup_and_the_others_are_saved() {
     let root = directory();
     let (location, node) = (path(root.path(), "backups"), with_counter(root.path(), "a", &[]));
-    node.run(["machine", "create", "list", "--module", &component("hasty"), "--init", "none 7"]).ok();
+    node.run(["machine", "create", "list", "--module", &component("hasty"), "--init", "none 99999999999"])
+        .ok();
     node.run(["apply", "sum", "4"]).ok();
     let backup = node.run(["backup", &location]);
     assert_eq!(backup.code, 1, "{backup:?}");
     assert_has(&backup.stderr, &["\"list\"", "after its creation", "machine upgrade list --module"]);
+    assert_has(node.run(["backup", &location, "--verify"]).ok(), &["could not save every machine"]);
     assert_eq!(restored_sum(&node, &location, &[]), "4");
 }
 
@@ -197,7 +199,10 @@ fn verification_starts_each_snapshot_once_or_says_that_it_has_not() {
     }
     let verify = ["backup", &location, "--verify"];
     let verified = offline(&[&verify[..], &["--json"]].concat()).json();
-    assert_eq!(verified, json!({ "intact": true, "started_snapshots": 2, "not_started": [] }));
+    assert_eq!(
+        verified,
+        json!({ "intact": true, "started_snapshots": 2, "not_started": [], "incomplete": [] })
+    );
     let untried = run_with(program().args(verify).env("TMPDIR", path(root.path(), "missing")), b"");
     assert_has(untried.ok(), &["unknown whether", "\"list\" in 2 backups", "was not started", "TMPDIR"]);
     assert!(!untried.text().contains("intact"), "{untried:?}");

@@ -154,7 +154,7 @@ fn a_corrected_module_revives_three_halted_replicas() {
         WAIT.until("all are halted", || run(node, "doctor").text().matches("are halted").count() == 3);
         assert_has(run(node, "doctor").text(), &["are halted", WAY_OUT]);
         node.run(["apply", "m", "spin 1"]).failed(1, &[WAY_OUT]);
-        upgrade(node, "m", "hasty").failed(1, &["cannot stand in"]);
+        upgrade(node, "m", "hasty").failed(1, &["was not upgraded"]);
         upgrade(node, "m", "mended").ok();
         assert_eq!(node.run(["apply", "m", "add item"]).ok(), "26");
         run(node, "machine verify m").ok();
@@ -177,6 +177,7 @@ fn a_module_that_drops_the_state_is_refused_by_a_rehearsal_an_upgrade_and_a_roll
     assert_has(rehearsed.text(), &[loss]);
     upgrade(&node, "m", "hasty").failed(1, &[loss, "--accept-data-loss"]);
     run(&node, "machine rollback m").failed(1, &[loss]);
+    assert_has(run(&node, "machine rollback m --dry-run").text(), &[loss]);
     assert_eq!(count(&node, "m"), "5");
     run(&node, &format!("machine upgrade m --module {} --accept-data-loss", component("hasty"))).ok();
     assert_eq!(count(&node, "m"), "0");
@@ -219,6 +220,66 @@ fn a_rollback_leaves_a_module_whose_restore_is_faulty_and_names_the_way_past_a_f
     assert_eq!(count(&node, "restore-fails"), "1");
     run(&node, "machine rollback save-fails")
         .failed(1, &["`statehouse machine upgrade save-fails --module "]);
+}
+
+/// Has one replica of each machine save its present state.
+fn save_now(node: &Node) {
+    node.run(["backup", directory().path().join("backups").to_str().unwrap()]).ok();
+}
+
+#[test]
+fn an_unproved_snapshot_that_loses_data_is_reported_and_a_correction_must_keep_it_whole() {
+    let node = Node::temporary(&[]);
+    create(&node, "m", "restore-drops");
+    add(&node, "m", 5);
+    save_now(&node);
+    spoil_snapshot(&node.directory().join("data"));
+    let node = node.kill_and_restart(&[]);
+    WAIT.until("`doctor` names it unasked", || run(&node, "doctor").text().contains("cannot be rebuilt"));
+    run(&node, "query m count").failed(1, &[WAY_OUT, "`restore` drops a part"]);
+    upgrade(&node, "m", "careless").failed(1, &["would lose data", "`restore` drops a part"]);
+    upgrade(&node, "m", "mended").ok();
+    assert_eq!(count(&node, "m"), "5");
+}
+
+#[test]
+fn an_upgrade_that_reads_all_and_keeps_little_is_refused_without_recent_commands() {
+    let node = Node::temporary(&[]);
+    node.run(["machine", "create", "m", "--module", &component("mended"), "--init", "restore-drops 20"]).ok();
+    add(&node, "m", 5);
+    save_now(&node);
+    upgrade(&node, "m", "fragile").failed(1, &["`restore` drops a part", "--accept-data-loss"]);
+    assert_eq!(count(&node, "m"), "5");
+}
+
+#[test]
+fn a_correction_that_would_give_the_replicas_different_states_is_refused() {
+    let three = ThreeNodes::start_empty(&[]);
+    let node = three.node(0);
+    create(node, "m", "save-fails");
+    wait_for_replicas(node, "m");
+    add(node, "m", 2);
+    save_now(node);
+    node.run(["apply", "m", "grow 2000"]).ok();
+    upgrade(node, "m", "careless").failed(1, &["different states"]);
+    upgrade(node, "m", "mended").ok();
+    three.running().for_each(|node| assert_eq!(node.run(["query", "m", "list"]).ok(), "item\nitem"));
+}
+
+#[test]
+fn a_correction_that_refuses_its_upgrade_loses_nothing_and_the_error_names_the_running_module() {
+    let node = Node::temporary(&[]);
+    for (name, command, message, running) in [
+        ("restore-stops", "version", "keeps its present component", "fragile"),
+        ("save-fails", "spin 1", "has replaced the faulty one", "mended"),
+    ] {
+        create(&node, name, name);
+        ["grow 2000", command].into_iter().for_each(|it| assert_eq!(node.run(["apply", name, it]).code, 0));
+        run(&node, &format!("machine upgrade {name} --module {} --argument refuse", component("mended")))
+            .failed(1, &[message]);
+        assert_eq!(node.run(["apply", name, "add item"]).ok(), "2");
+        assert_eq!(node.run(["query", name, "version"]).ok(), running);
+    }
 }
 
 #[test]

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{BatchFailure, BudgetFactors, Halt, History, Replayed, Resident, Saved, alone, check_transfer};
 use crate::error::Fault;
-use crate::id::StateHash;
-use crate::machine::batch::{Act, Batch, Operation};
+use crate::id::{ClusterVersion, StateHash};
+use crate::machine::batch::{Act, Batch, Operation, Upgrade};
 use crate::machine::call::CallState;
 use crate::machine::failed_inputs::FailedInputs;
 use crate::machine::guest::Nobody;
@@ -21,6 +21,9 @@ const PROBES_MAX: usize = 8;
 
 /// Another order or encoding of the same state changes its size by less than this fraction.
 const SHRINKAGE_DIVISOR: u64 = 10;
+
+/// The longest unread end that is compared with that of the second save.
+const TRAILER_BYTES_MAX: usize = 64 << 10;
 
 /// What a restore and a second save have shown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,6 +36,8 @@ pub struct RoundTrip {
     pub second_bytes: u64,
     /// Whether the second save has the same bytes as the first.
     pub is_stable: bool,
+    /// Whether the second save is no shorter, and ends with the unread bytes, as with a constant trailer.
+    pub has_same_end: bool,
     /// Whether a command has another result after the restore.
     pub answers_differ: bool,
 }
@@ -76,8 +81,8 @@ impl RoundTrip {
 
     /// Unread bytes are harmless only if the second save has them too.
     pub(super) fn dropped_end(&self) -> Option<String> {
-        let RoundTrip { bytes, unread_bytes, is_stable, .. } = *self;
-        (unread_bytes > 0 && !is_stable).then(|| {
+        let RoundTrip { bytes, unread_bytes, is_stable, has_same_end, .. } = *self;
+        (unread_bytes > 0 && !is_stable && !has_same_end).then(|| {
             format!(
                 "`restore` stops early: it reads {} of the snapshot's {bytes} bytes",
                 bytes - unread_bytes
@@ -129,6 +134,8 @@ pub struct Probes {
 pub(super) struct ReadExtent {
     fingerprint: Fingerprint,
     pub unread_bytes: u64,
+    /// The last of the unread bytes.
+    end: LastBytes,
 }
 
 impl Resident {
@@ -164,30 +171,41 @@ impl Resident {
     /// Tests whether the [assumed](Self::assume) module keeps all of a state that another one has saved.
     /// Returns the loss, if there is one.
     ///
-    /// It may skip the same `trailer_bytes` as the other module. It may also have a shorter format, or give
-    /// other answers, but both at once are the signs of a dropped state.
+    /// It may skip the same `trailer_bytes` as the other module. A much shorter format looks like a loss too.
     ///
     /// # Errors
     /// `CannotRestore`, if `restore` fails.
     #[doc(hidden)]
-    pub fn try_handover(
-        &mut self,
-        saved: Saved,
-        probes: &Probes,
-        trailer_bytes: u64,
-    ) -> Result<Option<String>, Halt> {
+    pub fn try_handover(&mut self, saved: Saved, trailer_bytes: u64) -> Result<Option<String>, Halt> {
         let (restored, reading) = self.restore_from(saved, BudgetFactors::USUAL)?;
         let unread_bytes = if reading.unread_bytes > trailer_bytes { reading.unread_bytes } else { 0 };
         let read = RoundTrip { bytes: reading.fingerprint.bytes, unread_bytes, ..RoundTrip::default() };
-        let (round_trip, restored) = match self.save_again(restored, reading) {
-            Ok((round_trip, restored)) => (RoundTrip { unread_bytes, ..round_trip }, restored),
+        match self.save_again(restored, reading) {
+            Ok((round_trip, _)) => Ok(RoundTrip { unread_bytes, ..round_trip }.loss()),
             // A faulty `save` loses nothing, and is reported at the next snapshot.
-            Err(Halt::CannotRestore(_)) => return Ok(read.dropped_end()),
-            Err(halt) => return Err(halt),
+            Err(Halt::CannotRestore(_)) => Ok(read.dropped_end()),
+            Err(halt) => Err(halt),
+        }
+    }
+
+    /// Tests whether the assumed module accepts the input of an `upgrade` to it, after it has restored
+    /// `saved`.
+    #[doc(hidden)]
+    pub fn accepts_upgrade(&mut self, saved: Saved, upgrade: Upgrade) -> Result<bool, Halt> {
+        let module = upgrade.module();
+        let index = saved.head.index.next();
+        let batch = Batch {
+            time_ms: saved.head.time.0,
+            operations: vec![Act::Upgrade(upgrade).into()],
+            begins_term: false,
+            version: ClusterVersion::NEWEST.0,
         };
-        let is_lost = round_trip.dropped_end().is_some()
-            || round_trip.has_shrunk() && self.answers_differ(restored, probes)?;
-        Ok(round_trip.loss().filter(|_| is_lost))
+        let (restored, _) = self.restore_from(saved, BudgetFactors::USUAL)?;
+        match self.advance(restored, index, &batch, &FailedInputs::default(), 1) {
+            Ok(upgraded) => Ok(upgraded.applied_state.module == module),
+            Err(BatchFailure::Halt(halt)) => Err(halt),
+            Err(BatchFailure::Died { .. } | BatchFailure::Overran { .. }) => Ok(false),
+        }
     }
 
     fn answers_differ(&mut self, restored: Replayed, probes: &Probes) -> Result<bool, Halt> {
@@ -211,9 +229,10 @@ impl Resident {
             instance.restore(CallState::for_restore(view.clone(), Box::new(source.clone())));
         drop(call_state);
         check_transfer(ending, Halt::CannotRestore)?;
-        let rest = io::copy(&mut source, &mut io::sink());
+        let mut end = LastBytes::keeping(TRAILER_BYTES_MAX);
+        let rest = io::copy(&mut source, &mut end);
         let unread_bytes = rest.map_err(|e| Fault::new(format!("cannot read a snapshot: {e}")))?;
-        let reading = ReadExtent { fingerprint: source.fingerprint(), unread_bytes };
+        let reading = ReadExtent { fingerprint: source.fingerprint(), unread_bytes, end };
         Ok((self.begin(instance, applied_state, alone(view)?, budget), reading))
     }
 
@@ -223,7 +242,7 @@ impl Resident {
         mut restored: Replayed,
         reading: ReadExtent,
     ) -> Result<(RoundTrip, Replayed), Halt> {
-        let sink = Fingerprinted::new(io::sink());
+        let sink = Fingerprinted::new(LastBytes::keeping(reading.end.bytes.len()));
         restored.save(Box::new(sink.clone())).map_err(|halt| match halt {
             Halt::CannotSave(why) => Halt::CannotRestore(format!("`save` fails after it: {why}")),
             halt => halt,
@@ -234,6 +253,9 @@ impl Resident {
             unread_bytes: reading.unread_bytes,
             second_bytes: second.bytes,
             is_stable: second == reading.fingerprint,
+            has_same_end: reading.end.bytes.len() as u64 == reading.unread_bytes
+                && second.bytes >= reading.fingerprint.bytes
+                && sink.lock().0.bytes == reading.end.bytes,
             answers_differ: false,
         };
         Ok((round_trip, restored))
@@ -254,6 +276,30 @@ impl Resident {
             hashes.push(at.applied_state.hash);
         }
         Ok(hashes)
+    }
+}
+
+/// Keeps the last bytes that are written to it.
+struct LastBytes {
+    bytes: Vec<u8>,
+    bytes_max: usize,
+}
+
+impl LastBytes {
+    fn keeping(bytes_max: usize) -> LastBytes {
+        LastBytes { bytes: Vec::new(), bytes_max }
+    }
+}
+
+impl Write for LastBytes {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.bytes.extend_from_slice(&bytes[bytes.len().saturating_sub(self.bytes_max)..]);
+        self.bytes.drain(..self.bytes.len().saturating_sub(self.bytes_max));
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
@@ -325,6 +371,7 @@ mod tests {
             (RoundTrip { second_bytes: 5_000, ..unstable }, None, Some("(5000)")),
             (RoundTrip { unread_bytes: 4, ..stable }, None, Some("last 4 of 1000 bytes unread")),
             (RoundTrip { unread_bytes: 4, ..unstable }, Some("reads 996 of the snapshot's 1000"), None),
+            (RoundTrip { unread_bytes: 4, has_same_end: true, ..unstable }, None, Some("unread")),
             (RoundTrip { second_bytes: 899, ..unstable }, Some("899 bytes instead of 1000"), None),
             (RoundTrip { answers_differ: true, ..stable }, Some("another result"), None),
         ] {

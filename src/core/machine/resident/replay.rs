@@ -57,6 +57,11 @@ impl Replayed {
         self.read_to
     }
 
+    /// The applied state after its last batch.
+    pub fn applied_state(&self) -> AppliedState {
+        self.applied_state
+    }
+
     /// The host's rows after its last batch.
     pub fn rows(&self) -> &MemoryView {
         &self.rows
@@ -259,15 +264,25 @@ impl Resident {
                 return Ok(self.begin(Box::new(Nobody), state, MemoryView::default(), budget));
             };
             let index = saved.head.index;
+            // A corrected module has had its own trial, in which an operator may have accepted a shorter
+            // save.
+            let is_unproved = self.stand_ins.last() <= index && history.is_unproved(index);
             let (restored, reading) = self.restore_from(saved, budget)?;
-            if reading.unread_bytes == 0 || self.has_trailer == Some(index) {
+            let has_read_all = reading.unread_bytes == 0;
+            if has_read_all && !is_unproved || self.checked_snapshot == Some(index) {
                 return Ok(restored);
             }
-            // Releases up to 0.5.0 have adopted snapshots without a proof.
-            if let Some(loss) = self.save_again(restored, reading)?.0.dropped_end() {
+            let loss = match self.save_again(restored, reading) {
+                Ok((round_trip, _)) if is_unproved => round_trip.loss(),
+                Ok((round_trip, _)) => round_trip.dropped_end(),
+                // A faulty `save` is no sign of a loss.
+                Err(Halt::CannotRestore(_)) if has_read_all => None,
+                Err(halt) => return Err(halt),
+            };
+            if let Some(loss) = loss {
                 return Err(Halt::CannotRestore(loss));
             }
-            self.has_trailer = Some(index);
+            self.checked_snapshot = Some(index);
         }
     }
 

@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{BatchFailure, BudgetFactors, Halt, History, Reader, Sink};
+use super::{BatchFailure, BudgetFactors, Halt, History, Reader, Resident, Saved, Sink};
 use crate::id::{Digest, Index};
+use crate::machine::batch::AppliedState;
 use crate::machine::call::CallState;
 use crate::machine::guest::{Ending, Instance};
 use crate::machine::outcome::{HostCode, Refusal};
 use crate::machine::plan::Overrun;
-use crate::machine::view::View;
+use crate::machine::view::{MemoryView, View};
 
 impl Reader {
     /// Tries the first steps of an upgrade to `module`: the present component saves the state as of `up_to`,
@@ -36,6 +37,25 @@ impl Reader {
             }
             BatchFailure::Halt(halt) => halt,
         })
+    }
+}
+
+impl Resident {
+    /// Halts rather than continue after a refused upgrade with a state of which `restore` drops the end.
+    pub(super) fn check_way_back(
+        &mut self,
+        applied_state: &AppliedState,
+        state: &Bytes,
+        budget: BudgetFactors,
+    ) -> Result<(), Halt> {
+        let state = Box::new(Cursor::new(state.clone()));
+        let saved = Saved { head: *applied_state, rows: MemoryView::default(), state };
+        let (restored, reading) = self.restore_from(saved, budget)?;
+        if reading.unread_bytes == 0 {
+            return Ok(());
+        }
+        let loss = self.save_again(restored, reading)?.0.dropped_end();
+        loss.map_or(Ok(()), |loss| Err(Halt::CannotRestore(format!("after a refused upgrade: {loss}"))))
     }
 }
 

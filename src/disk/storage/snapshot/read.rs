@@ -4,7 +4,9 @@ use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-use super::{BLOCK_BYTES, Header, MAGIC, PAYLOAD_BYTES_MAX, ROW_PART_BYTES_MAX, Section};
+use prost::Message;
+
+use super::{BLOCK_BYTES, Header, HeaderRow, MAGIC, PAYLOAD_BYTES_MAX, ROW_PART_BYTES_MAX, Section};
 use crate::error::Error;
 use crate::machine::view::Table;
 use crate::storage::atomic_file::io_fault;
@@ -14,6 +16,7 @@ use crate::storage::state::RowVisitor;
 /// A snapshot being read.
 pub struct SnapshotReader {
     header: Header,
+    is_proved: bool,
     blocks: Blocks,
 }
 
@@ -53,12 +56,19 @@ impl SnapshotReader {
             read: 0,
         };
         let header = blocks.begin()?;
-        Ok(SnapshotReader { header, blocks })
+        let is_proved = HeaderRow::decode(&blocks.block[..]).is_ok_and(|row| row.is_proved);
+        Ok(SnapshotReader { header, is_proved, blocks })
     }
 
     /// The snapshot's header.
     pub fn header(&self) -> &Header {
         &self.header
+    }
+
+    /// Whether a guest has restored it before it took effect.
+    #[doc(hidden)]
+    pub fn is_proved(&self) -> bool {
+        self.is_proved
     }
 
     /// The path of the file.

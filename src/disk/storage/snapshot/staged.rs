@@ -161,7 +161,7 @@ impl Snapshots {
     /// Creates a snapshot that is only meant to be sent.
     pub fn create_outgoing(&self, header: &Header) -> Result<SnapshotWriter, Fault> {
         let path = self.path_of(header.group, header.head.index, OUTGOING);
-        SnapshotWriter::create(&self.directory, path, header)
+        SnapshotWriter::create(&self.directory, path, header, false)
     }
 
     /// Prepares an existing snapshot for sending, independently of its later removal here.

@@ -40,9 +40,15 @@ struct Blocks {
 }
 
 impl SnapshotWriter {
-    pub(super) fn create(directory: &Path, name: PathBuf, header: &Header) -> Result<SnapshotWriter, Fault> {
+    pub(super) fn create(
+        directory: &Path,
+        name: PathBuf,
+        header: &Header,
+        is_proved: bool,
+    ) -> Result<SnapshotWriter, Fault> {
         let label = format!("snapshot-{}-{}", header.group, header.head.index);
-        let begun = NewFile::create(directory, &label).and_then(|file| Blocks::begin(file, header));
+        let begun = NewFile::create(directory, &label)
+            .and_then(|file| Blocks::begin(file, &header.encode(is_proved)));
         let blocks = begun.map_err(|e| io_fault("writing the snapshot", &name, &e))?;
         Ok(SnapshotWriter { name, blocks: Arc::new(Mutex::new(Some(blocks))) })
     }
@@ -118,11 +124,11 @@ impl Write for GuestSink {
 }
 
 impl Blocks {
-    fn begin(file: NewFile, header: &Header) -> io::Result<Blocks> {
+    fn begin(file: NewFile, header: &[u8]) -> io::Result<Blocks> {
         let mut blocks =
             Blocks { file, sum: blake3::Hasher::new(), section: Section::Header, gathered: Vec::new() };
         blocks.append(&MAGIC)?;
-        blocks.append_block(Section::Header, &header.encode())?;
+        blocks.append_block(Section::Header, header)?;
         Ok(blocks)
     }
 

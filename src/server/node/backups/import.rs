@@ -296,7 +296,8 @@ impl Backups {
     fn receive_state(&self, header: &Header, content: &Content, data: &mut PieceReader) -> Result<(), Error> {
         let mut data =
             io::BufReader::with_capacity(256 << 10, Hashing(data.take(content.bytes), blake3::Hasher::new()));
-        let mut snapshot = self.context.snapshots.create(header)?;
+        // The restore fails unless a resident guest gets its state from the file.
+        let mut snapshot = self.context.snapshots.create_proved(header)?;
         while let [number] = read_array(&mut data)?
             && number != END_OF_ROWS
         {

@@ -41,9 +41,9 @@ impl Backups {
         let present = open.replica.read_state().applied;
         let log = ReplaySource::of(&self.context, group);
         let mut resident = Resident::new(Box::new(open.components.clone()));
-        let (applied_state, producer) = if queries.saved() > Index(0) {
+        let (applied_state, producer) = if let Some(saved) = self.context.snapshots.latest(group)? {
             prove(&mut resident, &log, &present).map_err(unusable("Its last snapshot"))?;
-            self.saved_state(group, queries.saved())?
+            self.saved_state(group, saved)?
         } else {
             let first = FirstState::save(&mut resident, log, present.index)
                 .and_then(|first| prove(&mut resident, &first, &present).map(|()| first))

@@ -14,13 +14,15 @@ use super::replay_source::ReplaySource;
 use super::snapshot_findings::{Finding, brief};
 use super::snapshot_trial::{self, Flaw, TrialError};
 use crate::error::Error;
-use crate::id::Digest;
-use crate::machine::batch::AppliedState;
+use crate::id::{Digest, Index};
+use crate::machine::batch::{AppliedState, Upgrade};
 use crate::machine::guest::{Components, Guest, Unready};
-use crate::machine::resident::{Halt, History, Probes, Replacement, Resident, RoundTrip, Saved, Sink};
+use crate::machine::resident::{
+    Halt, History, Probes, Replacement, Replayed, Resident, RoundTrip, Saved, Sink,
+};
 use crate::machine::view::MemoryView;
 use crate::node::module_cache::components::MachineComponents;
-use crate::node::rpc::{HandoverAnswer, HandoverWay};
+use crate::node::rpc::{HandoverAnswer, HandoverQuery, HandoverWay};
 
 /// One state of a machine, and the module that is to take it over.
 struct Trial<'a> {
@@ -29,23 +31,27 @@ struct Trial<'a> {
     applied: AppliedState,
     /// Puts the other module in place of the present one and its stand-ins.
     replacement: Replacement,
+    /// The index of the last snapshot.
+    saved_index: Index,
+    /// `None` for a rollback, which has no input.
+    upgrade: Option<Upgrade>,
 }
 
 /// A snapshot in memory, where an upgrade has it too.
 struct Written {
+    applied: AppliedState,
     rows: MemoryView,
     state: Bytes,
     probes: Probes,
 }
 
 impl OpenMachine {
-    /// Tries to hand the state to `module`. The answer is empty for a stored machine. Blocks for as long as
-    /// the guests take.
+    /// Tries to hand the state to another module. The answer is empty for a stored machine. Blocks for as
+    /// long as the guests take.
     pub(in crate::node) fn try_handover(
         &self,
         context: &NodeContext,
-        module: Digest,
-        way: HandoverWay,
+        query: &HandoverQuery,
     ) -> Result<HandoverAnswer, Error> {
         let QueryExecutor::Resident(resident) = &self.queries else { return Ok(HandoverAnswer::default()) };
         // A save that finishes meanwhile would delete the list of failed inputs that a replay must skip.
@@ -56,12 +62,23 @@ impl OpenMachine {
         let history = ReplaySource::of(context, self.replica.group);
         let pending = history.stand_ins()?.split_off(&applied.index.next()).into_values();
         let replaced = pending.filter_map(|earlier| earlier.module()).chain([present]);
-        let trial = Trial { resident, history, applied, replacement: Replacement::new(module, replaced) };
+        let module: Digest =
+            query.module.parse().map_err(|_| Error::Invalid("a query has no module".into()))?;
+        let upgrade = |argument| Upgrade { module: module.0.to_vec(), argument, ..Upgrade::default() };
+        let trial = Trial {
+            resident,
+            history,
+            applied,
+            replacement: Replacement::new(module, replaced),
+            saved_index: context.snapshots.latest(self.replica.group)?.unwrap_or_default(),
+            upgrade: query.argument.clone().map(upgrade),
+        };
         let known = match self.replica.snapshot_findings.about(present) {
             Some(Finding::Failure(why) | Finding::Unrestorable(why)) => Some(why),
             Some(Finding::Oddity(_)) | None => None,
         };
-        let answer = match (way, known) {
+        let answer = match (query.way(), known) {
+            _ if let Some(index) = query.state_at => trial.state_at(Index(index)),
             (HandoverWay::OnlyStandIn, known) => {
                 let flaw = known.unwrap_or_else(|| "it fails on another replica".into());
                 trial.stand_in(&flaw).map(|tried| tried.unwrap_or_else(refused))
@@ -73,10 +90,7 @@ impl OpenMachine {
             },
             (way, _) => trial.run(way),
         };
-        if installs.has_changed().unwrap_or(true) || context.incoming.lock().contains(&self.replica.group) {
-            let text = "a snapshot is replacing the machine's state on this node: try again";
-            return Err(Error::Unavailable(text.into()));
-        }
+        self.replica.check_not_replaced(&installs, context)?;
         answer
     }
 }
@@ -101,10 +115,8 @@ impl Trial<'_> {
             Err(flaw) => (None, flaw),
         };
         // The other module may answer differently, so it gets no probes.
-        let is_readable = match written.map(|written| Written { probes: Probes::default(), ..written }) {
-            Some(written) => judged(self.prove(&mut self.other(), &written))?.is_ok(),
-            None => false,
-        };
+        let written = written.map(|written| Written { probes: Probes::default(), ..written });
+        let is_readable = written.map_or(Ok(false), |written| self.takes_over(&written))?;
         let are_bytes_whole = is_readable && matches!(flaw, Flaw::RestoreFails(_));
         if are_bytes_whole && way == HandoverWay::BytesFirst {
             return Ok(HandoverAnswer::default());
@@ -117,8 +129,19 @@ impl Trial<'_> {
         })
     }
 
+    /// Whether the other module restores the bytes of a faulty one, and accepts the upgrade. After a refusal,
+    /// the faulty module would have to restore them itself.
+    fn takes_over(&self, written: &Written) -> Result<bool, Error> {
+        if judged(self.prove(&mut self.other(), written))?.is_err() {
+            return Ok(false);
+        }
+        let accepts =
+            |upgrade| self.other().accepts_upgrade(self.saved(written), upgrade).map_err(halt_error);
+        self.upgrade.clone().map_or(Ok(true), accepts)
+    }
+
     fn try_upgrade(&self, written: &Written, trailer_bytes: u64) -> Result<HandoverAnswer, Error> {
-        match self.other().try_handover(self.saved(written), &written.probes, trailer_bytes) {
+        match self.other().try_handover(self.saved(written), trailer_bytes) {
             Ok(loss) => {
                 let loss = loss.map(|loss| format!("in the other component, {loss}"));
                 Ok(HandoverAnswer { loss, ..HandoverAnswer::default() })
@@ -135,14 +158,32 @@ impl Trial<'_> {
     fn stand_in(&self, flaw: &str) -> Result<Result<HandoverAnswer, String>, Error> {
         let mut other = self.other();
         let proved = self.write(&mut other).and_then(|written| self.prove(&mut other, &written));
-        Ok(match judged(proved)? {
-            Ok(_) => Ok(HandoverAnswer {
-                flaw: Some(flaw.to_owned()),
-                replacement: Some(self.replacement.clone()),
-                ..HandoverAnswer::default()
-            }),
-            Err(obstacle) => Err(neither(flaw, &obstacle)),
-        })
+        if let Err(obstacle) = judged(proved)? {
+            return Ok(Err(neither(flaw, &obstacle)));
+        }
+        // The hash covers only the commands after the snapshot, and there may be none.
+        let loss = other.round_trip(&self.history).map_err(halt_error)?.loss();
+        Ok(Ok(HandoverAnswer {
+            loss: loss.map(|loss| format!("in the other component, {loss}")),
+            flaw: Some(flaw.to_owned()),
+            replacement: Some(self.replacement.clone()),
+            saved_index: self.saved_index.0,
+            ..HandoverAnswer::default()
+        }))
+    }
+
+    /// Finds the hash of the state that the other module has at `index`, if this replica can rebuild that.
+    fn state_at(&self, index: Index) -> Result<HandoverAnswer, Error> {
+        if !(self.saved_index..=self.applied.index).contains(&index) {
+            return Ok(HandoverAnswer::default());
+        }
+        let mut other = self.other();
+        let at = other.follow(None, &self.history, index).map_err(halt_error)?;
+        let state_hash = write(&mut other, at).and_then(|written| {
+            let is_stable = self.prove(&mut other, &written)?.is_stable;
+            Ok(is_stable.then(|| blake3::hash(&written.state).as_bytes().to_vec()))
+        });
+        Ok(HandoverAnswer { state_hash: judged(state_hash)?.unwrap_or(None), ..HandoverAnswer::default() })
     }
 
     fn other(&self) -> Resident {
@@ -153,10 +194,7 @@ impl Trial<'_> {
 
     fn write(&self, executor: &mut Resident) -> Result<Written, TrialError> {
         let at = snapshot_trial::reach(executor, &self.applied, &self.history)?;
-        let rows = at.rows().clone();
-        let sink = Sink::default();
-        let probes = snapshot_trial::save(executor, at, Box::new(sink.clone()))?;
-        Ok(Written { rows, state: sink.take(), probes })
+        write(executor, at)
     }
 
     fn prove(&self, executor: &mut Resident, written: &Written) -> Result<RoundTrip, TrialError> {
@@ -165,8 +203,16 @@ impl Trial<'_> {
 
     fn saved(&self, written: &Written) -> Saved {
         let state = Box::new(Cursor::new(written.state.clone()));
-        Saved { head: self.applied, rows: written.rows.clone(), state }
+        Saved { head: written.applied, rows: written.rows.clone(), state }
     }
+}
+
+fn write(executor: &mut Resident, at: Replayed) -> Result<Written, TrialError> {
+    let applied = AppliedState { index: at.index(), ..at.applied_state() };
+    let rows = at.rows().clone();
+    let sink = Sink::default();
+    let probes = snapshot_trial::save(executor, at, Box::new(sink.clone()))?;
+    Ok(Written { applied, rows, state: sink.take(), probes })
 }
 
 fn refused(why: String) -> HandoverAnswer {

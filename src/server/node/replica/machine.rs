@@ -515,6 +515,7 @@ impl ResidentQueries {
             Ok((read_state.applied, applied_state.hash, ending))
         };
         let run = QueryRun::begin(live.map_or(CallKind::Query, |_| CallKind::Live), replica, context);
+        let installs = replica.installs();
         let mut asked = ask(reader);
         let mut tried_with = None;
         while is_doubtful(&asked) && tried_with.replace(self.saved()) != Some(self.saved()) {
@@ -525,6 +526,9 @@ impl ResidentQueries {
             asked = ask(reader);
         }
         let lines = reader.take_log_lines();
+        if asked.is_err() {
+            replica.check_not_replaced(&installs, context)?;
+        }
         if let Err(Halt::CannotRestore(why)) = &asked {
             let finding = Finding::Unrestorable(why.clone());
             replica.snapshot_findings.note(replica, &replica.read_state().applied, finding, context);

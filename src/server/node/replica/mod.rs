@@ -668,6 +668,21 @@ impl Replica {
         self.installs.get_or_init(watch::Sender::default).subscribe()
     }
 
+    /// Fails if a snapshot is about to replace the state, or has done so since `installs` was taken. A replay
+    /// may then have missed its log, and its failure says nothing about the disk or the guest.
+    pub(in crate::node) fn check_not_replaced(
+        &self,
+        installs: &watch::Receiver<u64>,
+        context: &NodeContext,
+    ) -> Result<(), Error> {
+        // In this order, because an install is counted before its group is no longer incoming.
+        if context.incoming.lock().contains(&self.group) || installs.has_changed().unwrap_or(true) {
+            let text = "a snapshot is replacing the machine's state on this node: try again";
+            return Err(Error::Unavailable(text.into()));
+        }
+        Ok(())
+    }
+
     /// Why the machine is not served here, if it is not.
     pub fn halted(&self) -> Option<String> {
         self.halted.load().as_ref().as_ref().map(|halted| halted.why.clone())

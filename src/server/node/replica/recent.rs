@@ -146,10 +146,7 @@ impl OpenMachine {
         let _no_save_meanwhile = resident.saving();
         let installs = self.replica.installs();
         let result = read(&ReplaySource::of(context, self.replica.group));
-        if installs.has_changed().unwrap_or(true) || context.incoming.lock().contains(&self.replica.group) {
-            let text = "a snapshot is replacing the machine's state on this node: try again";
-            return Err(Error::Unavailable(text.into()));
-        }
+        self.replica.check_not_replaced(&installs, context)?;
         result
     }
 }

@@ -92,6 +92,10 @@ impl History for ReplaySource<'_> {
         Ok((batches, end))
     }
 
+    fn is_unproved(&self, index: Index) -> bool {
+        self.context.snapshots.read(self.group, index).is_ok_and(|reader| !reader.is_proved())
+    }
+
     fn stand_ins(&self) -> Result<BTreeMap<Index, Replacement>, Fault> {
         stand_ins::read(&*self.context.state.view(self.group))
     }

@@ -10,7 +10,7 @@ use crate::id::{Digest, GroupId};
 use crate::machine::resident::Halt;
 use crate::node::background;
 use crate::node::replica::machine::QueryExecutor;
-use crate::node::rpc::HandoverWay;
+use crate::node::rpc::{HandoverQuery, HandoverWay};
 
 impl Router {
     /// Tests an upgrade or a rollback of a machine that this node leads. For other machines, their leader
@@ -34,9 +34,13 @@ impl Router {
             let parts = machine.serving()?;
             Ok(match &parts.queries {
                 QueryExecutor::Resident(_) if by_guard => {
-                    let answer = parts.try_handover(&context, module, HandoverWay::BytesFirst)?;
-                    let obstacle = [answer.refusal, answer.loss, answer.flaw].into_iter().flatten().next();
-                    obstacle.map_or(Ok(()), |why| Err(Halt::CannotRestore(why)))
+                    let query = HandoverQuery::new(module, HandoverWay::BytesFirst);
+                    let answer = parts.try_handover(&context, &query)?;
+                    match [answer.refusal, answer.loss, answer.flaw].into_iter().flatten().next() {
+                        // After this error, the guard tries again.
+                        Some(why) => return Err(Error::FailedPrecondition(why)),
+                        None => Ok(()),
+                    }
                 }
                 QueryExecutor::Resident(resident) => {
                     resident.rehearse_upgrade(&parts.replica, &context, module)

@@ -2,6 +2,7 @@
 
 use prost::{Enumeration, Message};
 
+use crate::id::Digest;
 use crate::machine::outbox::Accounts;
 use crate::machine::resident::Replacement;
 use crate::machine::versions::Effects;
@@ -53,6 +54,18 @@ pub struct HandoverQuery {
     pub module: String,
     #[prost(enumeration = "HandoverWay", tag = "2")]
     pub way: i32,
+    /// For an upgrade: its argument.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub argument: Option<bytes::Bytes>,
+    /// Only find the `state_hash` that the module reaches at this index as a stand-in.
+    #[prost(uint64, optional, tag = "4")]
+    pub state_at: Option<u64>,
+}
+
+impl HandoverQuery {
+    pub fn new(module: Digest, way: HandoverWay) -> HandoverQuery {
+        HandoverQuery { module: module.to_string(), way: way as i32, ..HandoverQuery::default() }
+    }
 }
 
 /// How the state is to pass from a faulty module to the next.
@@ -73,7 +86,7 @@ pub struct HandoverAnswer {
     /// Why the module cannot take over.
     #[prost(string, optional, tag = "1")]
     pub refusal: Option<String>,
-    /// What an ordinary upgrade would lose.
+    /// What the change would lose.
     #[prost(string, optional, tag = "2")]
     pub loss: Option<String>,
     /// The fault of the present module, if the other one must stand in for it, and can.
@@ -81,6 +94,12 @@ pub struct HandoverAnswer {
     pub flaw: Option<String>,
     #[prost(message, optional, tag = "4")]
     pub replacement: Option<Replacement>,
+    /// With a replacement: the index of the snapshot from which the module has replayed the log.
+    #[prost(uint64, tag = "5")]
+    pub saved_index: u64,
+    /// The hash of the saved bytes, unless they change with each restore.
+    #[prost(bytes = "vec", optional, tag = "6")]
+    pub state_hash: Option<Vec<u8>>,
 }
 
 /// Asks for some work on the indexes of a machine's next module.

@@ -105,7 +105,10 @@ impl Snapshotter {
         let Ok(parts) = machine.serving() else { return Ok(()) };
         let QueryExecutor::Resident(resident) = &parts.queries else { return Ok(()) };
         let (replica, group) = (&*parts.replica, parts.replica.group);
-        let mut last = self.tried.get(&group).copied().unwrap_or_default();
+        let mut last = *self.tried.entry(group).or_insert_with(|| {
+            try_unproved(&self.context, replica, resident);
+            SaveAttempt::default()
+        });
         if replica.usage.lock().has_failed_save {
             last.log = Some(self.limit_log(replica, resident, last.log));
             self.tried.insert(group, last);
@@ -202,6 +205,7 @@ fn save_timed(
     begun_ms: &mut u64,
 ) -> Result<Index, Error> {
     let _one_at_a_time = resident.saving();
+    let installs = parts.replica.installs();
     let (group, read_state) = (parts.replica.group, parts.replica.read_state());
     let index = read_state.applied.index;
     let replica = &*parts.replica;
@@ -212,21 +216,17 @@ fn save_timed(
     if history.stand_ins()?.keys().any(|entry| *entry > index) {
         return Err(Error::Unavailable("a corrected module is taking over: try again".into()));
     }
-    let (cost, installs) = (ReplayCost::of(replica), replica.installs());
+    let cost = ReplayCost::of(replica);
     let mut executor = resident.executor();
     let written = snapshot_trial::reach(&mut executor, &read_state.applied, &history).and_then(|at| {
         *begun_ms = context.clock.now().monotonic_ms;
         write_and_prove(&mut executor, at, header(replica, resident, &read_state), context)
     });
     replica.standby.reset_demand();
+    replica.check_not_replaced(&installs, context)?;
     let (pending, round_trip) = match written {
         Ok(proved) => proved,
         Err(TrialError::Host(why)) => return Err(why),
-        Err(TrialError::Guest(_))
-            if installs.has_changed().unwrap_or(true) || context.incoming.lock().contains(&group) =>
-        {
-            return Err(Error::Unavailable("a snapshot is replacing the machine's state: try again".into()));
-        }
         Err(TrialError::Guest(flaw)) => return Err(report(flaw, replica, &read_state, context)),
     };
     // The state is flushed first, so that a restart that finds the snapshot finds no older rows.
@@ -258,6 +258,23 @@ fn save_timed(
     Ok(index)
 }
 
+/// Reports a snapshot of an earlier release that does not give the machine's state, before a call needs it.
+fn try_unproved(context: &NodeContext, replica: &Replica, resident: &ResidentQueries) {
+    let _no_save_meanwhile = resident.saving();
+    let history = ReplaySource::of(context, replica.group);
+    if resident.saved() == Index(0) || !history.is_unproved(resident.saved()) {
+        return;
+    }
+    let installs = replica.installs();
+    let read_state = replica.read_state();
+    let reached = snapshot_trial::reach(&mut resident.executor(), &read_state.applied, &history);
+    if let Err(TrialError::Guest(flaw)) = reached
+        && replica.check_not_replaced(&installs, context).is_ok()
+    {
+        report(flaw, replica, &read_state, context);
+    }
+}
+
 fn header(replica: &Replica, resident: &ResidentQueries, read_state: &ReadState) -> Header {
     Header {
         group: replica.group,
@@ -277,7 +294,7 @@ fn write_and_prove(
     header: Header,
     context: &NodeContext,
 ) -> Result<(SealedSnapshot, RoundTrip), TrialError> {
-    let mut writer = context.snapshots.create(&header)?;
+    let mut writer = context.snapshots.create_proved(&header)?;
     for (table, key, value) in at.rows().rows() {
         writer.put(table, key, value)?;
     }

@@ -252,6 +252,12 @@ impl SnapshotTransfers {
         reseed: bool,
     ) -> Result<(AppliedState, SnapshotHead), Error> {
         let context = &self.context;
+        if let Some(Ok(open)) = self.registry.by_group(replica.group).as_ref().map(|machine| &machine.open)
+            && let QueryExecutor::Resident(resident) = &open.queries
+        {
+            // A running save may fail, and a second one would take as long again.
+            drop(resident.saving());
+        }
         let may_be_older = !reseed && replica.usage.lock().has_failed_save;
         let index = match context.snapshots.latest(replica.group)? {
             Some(index) if index >= least || may_be_older => index,

@@ -23,7 +23,7 @@ use crate::node::replica::machine::Machine;
 use crate::node::replica::recent::{EmptyEnds, Past};
 use crate::node::replica::registry::Registry;
 use crate::node::replica::replay_source::ReplaySource;
-use crate::node::rpc::{HandoverAnswer, HandoverWay};
+use crate::node::rpc::{HandoverAnswer, HandoverQuery, HandoverWay};
 use crate::trial::shadow::rehearsal::edits::{client_commands, has_edits, may_have_inputs};
 use crate::trial::shadow::rehearsal::report::{MigrationReport, RehearsalReport, RehearsalStage};
 use crate::trial::shadow::rehearsal::{Candidate, ModuleComparison, StateAt, replaces_machine};
@@ -124,8 +124,9 @@ impl RehearsalJob {
     fn try_handover(&mut self) -> Result<HandoverAnswer, Error> {
         let machine = self.machine()?;
         let open = machine.serving()?;
-        let mut answer =
-            open.try_handover(&self.context, self.candidate.module, HandoverWay::StandInFirst)?;
+        let query = HandoverQuery::new(self.candidate.module, HandoverWay::StandInFirst);
+        let query = HandoverQuery { argument: Some(self.candidate.argument.clone()), ..query };
+        let mut answer = open.try_handover(&self.context, &query)?;
         let noted = ReplaySource::of(&self.context, self.group).stand_ins()?.into_values();
         let replacements = Vec::from_iter(noted.chain(answer.replacement.take()));
         if !replacements.is_empty() {

@@ -12,6 +12,7 @@ use super::{Versions, digest};
 use crate::error::Error;
 use crate::id::{ClusterVersion, Digest};
 use crate::interface::breaking_changes;
+use crate::machine::batch::Upgrade;
 use crate::machine::outcome::Outcome;
 use crate::machine::versions::{Tripwire, VersionAct, WritePattern, progress_row, rolling_back};
 use crate::messages::World;
@@ -106,10 +107,28 @@ impl Versions {
         options: UpgradeOptions,
     ) -> Result<AppliedUpgrade, Error> {
         let (found, upgrade) = self.machines.prepare_upgrade(name, module, argument, options).await?;
-        let is_replaced = Box::pin(self.prepare_handover(requester, &found, module, options)).await?;
-        let expected_module =
-            options.expected_module.map(|expected| if is_replaced { module } else { expected });
-        let options = UpgradeOptions { expected_module, ..options };
+        let argument = upgrade.argument.clone();
+        if !Box::pin(self.prepare_handover(requester, &found, module, argument, options)).await? {
+            return self.upgrade_prepared(requester, found, module, upgrade, options).await;
+        }
+        let options =
+            UpgradeOptions { expected_module: options.expected_module.and(Some(module)), ..options };
+        self.upgrade_prepared(requester, found, module, upgrade, options).await.map_err(|why| {
+            Error::FailedPrecondition(format!(
+                "the module {module} has replaced the faulty one of {name:?}, and runs now. But it has not \
+                 applied the input `upgraded`, and has no guard: repeat the upgrade. The reason: {why}"
+            ))
+        })
+    }
+
+    async fn upgrade_prepared(
+        &self,
+        requester: &Requester,
+        found: Arc<Machine>,
+        module: Digest,
+        upgrade: Upgrade,
+        options: UpgradeOptions,
+    ) -> Result<AppliedUpgrade, Error> {
         let mut check = self.data_check(&found, Some(found.module), module, Switch::Upgrade).await?;
         let mut present = found.module;
         for attempt in 0..CHECKS_MAX {
@@ -168,6 +187,7 @@ impl Versions {
             }
         }
         if searches_data && switch == Switch::Rollback {
+            losses.extend(Box::pin(self.rollback_loss(&found, module)).await?);
             losses.extend(match check.change.is_described() {
                 true => self.check_rollback_build(&check).await?,
                 false => self.losses(&check).await?,

@@ -1,11 +1,14 @@
 //! Hands the state of a resident machine to its next module, also if the present one cannot save or restore.
 //!
 //! Promises: a corrected module stands in only after every replica that answers has rebuilt its own state
-//! with it. A machine that is halted for lack of such a module can still be asked, and take the entry.
+//! with it, and all have reached the same one. A machine that is halted for lack of such a module can still
+//! be asked, and take the entry.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::{Versions, digest};
@@ -33,6 +36,7 @@ impl Versions {
         requester: &Requester,
         machine: &Machine,
         module: Digest,
+        argument: Bytes,
         options: UpgradeOptions,
     ) -> Result<bool, Error> {
         let name = &machine.record.name;
@@ -43,16 +47,17 @@ impl Versions {
         };
         let has_stand_ins = self.catalog.load().version() >= ClusterVersion::STAND_INS;
         let way = if has_stand_ins { HandoverWay::StandInFirst } else { HandoverWay::BytesFirst };
-        let (asked, answer) = self.try_handover(machine, module, way).await?;
-        if let Some(why) = answer.refusal {
-            return Err(refusal(&why));
-        }
-        if let Some(loss) = answer.loss.filter(|_| !options.accepts_data_loss) {
-            return Err(Error::FailedPrecondition(format!(
+        let check = |answer: &HandoverAnswer| match (&answer.refusal, &answer.loss) {
+            (Some(why), _) => Err(refusal(why)),
+            (None, Some(loss)) if !options.accepts_data_loss => Err(Error::FailedPrecondition(format!(
                 "the machine {name:?} was not upgraded, because that would lose data: {loss}. \
                  `--accept-data-loss` upgrades nevertheless"
-            )));
-        }
+            ))),
+            (None, _) => Ok(()),
+        };
+        let query = HandoverQuery { argument: Some(argument), ..HandoverQuery::new(module, way) };
+        let (asked, answer) = self.try_handover(machine, query).await?;
+        check(&answer)?;
         let Some(replacement) = answer.replacement else { return Ok(false) };
         if options.expected_module.is_some_and(|expected| !replacement.replaces(expected)) {
             // The upgrade names the module that has come in between.
@@ -61,8 +66,19 @@ impl Versions {
         self.catalog
             .check_version(ClusterVersion::STAND_INS, "corrected modules for faulty snapshots")
             .await?;
-        if let Some(why) = self.try_stand_in_elsewhere(machine, module, asked).await {
-            return Err(refusal(&why));
+        // The other replicas have other snapshots and applied indexes.
+        let query = HandoverQuery::new(module, HandoverWay::OnlyStandIn);
+        let others = self.ask_replicas(machine, query.clone(), Some(asked)).await;
+        others.iter().try_for_each(check)?;
+        let saved = others.iter().map(|other| other.saved_index).chain([answer.saved_index]).max();
+        let query = HandoverQuery { state_at: saved, ..query };
+        let states = self.ask_replicas(machine, query, None).await;
+        if BTreeSet::from_iter(states.iter().filter_map(|it| it.state_hash.as_ref())).len() > 1 {
+            return Err(refusal(
+                "the present component cannot save its state and restore it, and the other one would give \
+                 the replicas different states, because it stores something else for past commands: correct \
+                 only `save` and `restore` first, and change the rest in a second upgrade",
+            ));
         }
         let group = machine.record.group();
         match self.router.propose(requester, group, replacement.operation()).await?.outcome {
@@ -74,24 +90,21 @@ impl Versions {
         Ok(true)
     }
 
-    /// Fails if a rollback of a resident machine's code would lose its state.
-    pub(super) async fn check_rollback_handover(
+    /// Fails if a rollback of a resident machine's code is impossible. Returns what it would lose.
+    pub(super) async fn rollback_loss(
         &self,
         machine: &Machine,
         module: Digest,
-        accepts_data_loss: bool,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<String>, Error> {
         let name = &machine.record.name;
-        let why = match self.try_handover(machine, module, HandoverWay::BytesFirst).await?.1 {
+        let query = HandoverQuery::new(module, HandoverWay::BytesFirst);
+        let why = match self.try_handover(machine, query).await?.1 {
             HandoverAnswer { refusal: Some(why), .. } => why,
-            HandoverAnswer { loss: Some(loss), .. } if !accepts_data_loss => {
-                format!("{loss}. `--accept-data-loss` rolls back anyway")
-            }
             HandoverAnswer { flaw: Some(flaw), .. } => format!(
                 "the present component cannot save its state and restore it, but `statehouse machine upgrade \
                  {name} --module {module}` returns without that: {flaw}"
             ),
-            _ => return Ok(()),
+            answer => return Ok(answer.loss),
         };
         Err(Error::Guest(format!("the machine {name:?} was not rolled back: {why}")))
     }
@@ -100,28 +113,32 @@ impl Versions {
     async fn try_handover(
         &self,
         machine: &Machine,
-        module: Digest,
-        way: HandoverWay,
+        query: HandoverQuery,
     ) -> Result<(NodeId, HandoverAnswer), Error> {
         if machine.world == World::Stored || self.catalog.load().version() < ClusterVersion::ROLLBACKS {
             return Ok((self.router.id(), HandoverAnswer::default()));
         }
-        let (node, answer) = self.ask_best(machine, handover_query(module, way)).await?;
+        let query = VersionsQuery { handover: Some(Box::new(query)), ..VersionsQuery::default() };
+        let (node, answer) = self.ask_best(machine, query).await?;
         Ok((node, answer.handover.map(|answer| *answer).unwrap_or_default()))
     }
 
-    /// Has the other replicas try a stand-in: their snapshots and their applied indexes differ. Returns the
-    /// first refusal. A replica that cannot be asked checks the module when it reaches the entry.
-    async fn try_stand_in_elsewhere(
+    /// Returns the answers of all replicas that can be asked, `except` one. The others check a stand-in when
+    /// they reach its entry.
+    async fn ask_replicas(
         &self,
         machine: &Machine,
-        module: Digest,
-        asked: NodeId,
-    ) -> Option<String> {
-        let query = VersionsQuery { allows_halted: true, ..handover_query(module, HandoverWay::OnlyStandIn) };
-        let others = machine.record.replicas.iter().map(|it| it.node()).filter(|node| *node != asked);
-        let answers = join_all(others.map(|node| self.ask_at(node, machine, query.clone()))).await;
-        answers.into_iter().find_map(|answer| answer.ok()?.handover?.refusal)
+        query: HandoverQuery,
+        except: Option<NodeId>,
+    ) -> Vec<HandoverAnswer> {
+        let query = VersionsQuery {
+            allows_halted: true,
+            handover: Some(Box::new(query)),
+            ..VersionsQuery::default()
+        };
+        let nodes = machine.record.replicas.iter().map(|it| it.node()).filter(|node| Some(*node) != except);
+        let answers = join_all(nodes.map(|node| self.ask_at(node, machine, query.clone()))).await;
+        answers.into_iter().filter_map(|answer| Some(*answer.ok()?.handover?)).collect()
     }
 
     /// Like [`read`](Self::read), but a resident machine answers also while it waits for a corrected module.
@@ -180,14 +197,12 @@ impl Versions {
     pub(super) async fn try_handover_here(
         &self,
         machine: Arc<Machine>,
-        query: &HandoverQuery,
+        query: HandoverQuery,
     ) -> Result<HandoverAnswer, Error> {
-        let module = digest(&query.module)?;
-        let way = query.way();
-        self.modules.compile_module(self.router.id(), module).await?;
+        self.modules.compile_module(self.router.id(), digest(&query.module)?).await?;
         let context = self.context.clone();
         let open = machine.open.clone().map_err(|_| Error::NotLeader { leader: None })?;
-        let trial = move || open.try_handover(&context, module, way);
+        let trial = move || open.try_handover(&context, &query);
         match background::run_at_normal_priority("handover", trial).await? {
             Err(Error::Fault(_)) if self.context.is_interrupted() => {
                 Err(Error::Unavailable("the node is stopping; the machine was not upgraded".into()))
@@ -195,9 +210,4 @@ impl Versions {
             answer => answer,
         }
     }
-}
-
-fn handover_query(module: Digest, way: HandoverWay) -> VersionsQuery {
-    let handover = HandoverQuery { module: module.to_string(), way: way as i32 };
-    VersionsQuery { handover: Some(Box::new(handover)), ..VersionsQuery::default() }
 }

@@ -185,8 +185,13 @@ impl Versions {
         if !with_state && !accepts_data_loss && !check.change.is_described() {
             self.read(&found, VersionsQuery { checks_rows: true, ..VersionsQuery::default() }).await?;
         }
-        if !with_state {
-            self.check_rollback_handover(&found, module, accepts_data_loss).await?;
+        if !with_state
+            && let Some(loss) = self.rollback_loss(&found, module).await?.filter(|_| !accepts_data_loss)
+        {
+            return Err(Error::FailedPrecondition(format!(
+                "the machine {name:?} was not rolled back, because that would lose data: {loss}. \
+                 `--accept-data-loss` rolls back anyway"
+            )));
         }
         let is_kv = builtin::is_kv(&self.catalog.load(), module);
         for _ in 0..CHECKS_MAX {
@@ -366,7 +371,7 @@ impl Versions {
             self.router.wait_consistent(replica, consistency).await?;
         }
         if let Some(handover) = &query.handover {
-            let handover = Box::pin(self.try_handover_here(machine.clone(), handover)).await?;
+            let handover = Box::pin(self.try_handover_here(machine.clone(), (**handover).clone())).await?;
             return Ok(VersionsAnswer { handover: Some(Box::new(handover)), ..VersionsAnswer::default() });
         }
         if let Some(build) = &query.build {
