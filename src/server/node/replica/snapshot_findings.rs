@@ -41,10 +41,12 @@ pub enum Finding {
     Unrestorable(String),
 }
 
+/// A finding, with the module that it is about.
+type LastFinding = (Option<Digest>, Finding);
+
 #[derive(Default)]
 pub struct SnapshotFindings {
-    /// With the module that it is about.
-    last: Mutex<Option<Box<(Option<Digest>, Finding)>>>,
+    last: Mutex<Option<Box<LastFinding>>>,
     is_log_too_long: AtomicBool,
 }
 

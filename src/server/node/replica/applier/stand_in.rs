@@ -40,11 +40,7 @@ impl Applier {
         if self.view.get(Table::Head, &key)?.is_some() {
             return Ok(false);
         }
-        context.state.write(
-            self.group,
-            [(Table::Head, key, Some(value))].into_iter(),
-            &self.applied_state,
-        )?;
+        context.state.write(self.group, [(Table::Head, key, Some(value))], &self.applied_state)?;
         Ok(true)
     }
 
