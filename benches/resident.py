@@ -49,14 +49,18 @@ class Node:
         self.addresses = json.loads(ready)["ready"]
 
     def run(self, *arguments: str | Path) -> None:
-        subprocess.check_output([self.program, "--endpoints", self.addresses["client"], "--timeout", "600", *arguments])
+        subprocess.check_output(
+            [self.program, "--endpoints", self.addresses["client"], "--timeout", "600", *arguments]
+        )
 
     def connect(self) -> None:
         self.connection = HTTPConnection(self.addresses["http"], timeout=120)
         self.connection.connect()
 
     def post(self, path: str, body: str) -> tuple[int, bytes]:
-        self.connection.request("POST", f"/v1/machines/m/-/{path}", body, {"Content-Type": "application/octet-stream"})
+        self.connection.request(
+            "POST", f"/v1/machines/m/-/{path}", body, {"Content-Type": "application/octet-stream"}
+        )
         response = self.connection.getresponse()
         return response.status, response.read()
 
@@ -134,7 +138,7 @@ def restart_ms(node: Node) -> float:
 
 
 def crash_ms(node: Node) -> float:
-    """The time for a command that crashes and for the next command, which may have to wait for an instance."""
+    """The time for a command that crashes and for the next command, which may wait for an instance."""
     begun = time.perf_counter()
     status, answer = node.post("apply", "crash")
     assert status != 200 and b"TRAPPED" in answer.upper(), answer
@@ -158,7 +162,9 @@ def measure_crashes(program: str) -> None:
                     assert answers.count(b'"status":200,"length"') == COMMANDS_PER_REQUEST, answers
                 first.append(crash_ms(node))
                 second.append(crash_ms(node))
-        print(f"  {state}: a restore takes {restore_ms:,.1f} ms, so the bound is {3 * restore_ms + 50:,.1f} ms")
+        print(
+            f"  {state}: a restore takes {restore_ms:,.1f} ms, so the bound is {3 * restore_ms + 50:,.1f} ms"
+        )
         print(f"    the crash: {figure(first)}\n    a second one right after it: {figure(second)}")
 
 
@@ -171,7 +177,8 @@ def measure_memory(program: str) -> None:
             before = node.memory_mib("VmHWM")
             query_ms = node.call_ms("query", "count")
             after = node.memory_mib("VmHWM")
-        print(f"  {commands} commands: a peak of {before:,.0f} MiB before, {after:,.0f} after its {query_ms:,.0f} ms")
+        peaks = f"a peak of {before:,.0f} MiB before, {after:,.0f} after its {query_ms:,.0f} ms"
+        print(f"  {commands} commands: {peaks}")
 
 
 def measure_snapshots(program: str) -> None:

@@ -28,7 +28,8 @@ const STARTS_MAX: i64 = 3;
 
 /// A machine whose rows make the state too large for a second copy on the small disk.
 const BALLAST: &str = "ballast";
-const BALLAST_MIB: usize = 24;
+/// With half as much, the few files that a salvage keeps twice would sometimes exceed a fifth of the disk.
+const BALLAST_MIB: usize = 48;
 
 /// The limits on free space, which are made for large disks, and on the log, at the scale of the small one.
 const SMALL_DISK_SETTINGS: &str =
@@ -175,7 +176,7 @@ pub fn flip_on_small_disks(system: &mut System, nodes: Nodes, content: Content) 
         let mount = |&node: &usize| {
             let data = drill.system.cluster.data(node);
             std::fs::remove_file(data.join("reserve")).expect("the node has a reserve");
-            SmallDisk::mount_over(data, "160m")
+            SmallDisk::mount_over(data, "256m")
         };
         Vec::from_iter(struck.iter().map(mount))
     });
@@ -194,7 +195,7 @@ pub fn flip_on_small_disks(system: &mut System, nodes: Nodes, content: Content) 
             drill.system.operator.attempt("doctor").text().contains("more are free on its disk")
         });
         std::thread::sleep(ABSENCE);
-        disks.iter().for_each(|disk| disk.resize("160m"));
+        disks.iter().for_each(|disk| disk.resize("256m"));
     }
     drill.recover(recovery_of(nodes));
     for (&node, before) in struck.iter().zip(before) {
