@@ -157,6 +157,8 @@ def measure_crashes(program: str) -> None:
             restore_ms = max(min(restart_ms(node) for _ in range(ROUNDS)) - empty_ms, 0)
             first, second = [], []
             for _ in range(ROUNDS):
+                # Each round begins with a snapshot, and without the backlog of the crashes before it.
+                restart_ms(node)
                 for _ in range(COMMANDS // COMMANDS_PER_REQUEST):
                     answers = node.post("batch", batch)[1]
                     assert answers.count(b'"status":200,"length"') == COMMANDS_PER_REQUEST, answers

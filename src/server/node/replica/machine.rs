@@ -435,11 +435,6 @@ impl ResidentQueries {
         self.saving.lock()
     }
 
-    /// Whether a save is running, or is kept from starting.
-    pub(in crate::node) fn is_saving(&self) -> bool {
-        self.saving.is_locked()
-    }
-
     /// Locks the reader, and resets it if a snapshot has replaced the machine's state since it was last used.
     fn reader(&self, replica: &Replica) -> MutexGuard<'_, Reader> {
         let mut reader = self.reader.lock();

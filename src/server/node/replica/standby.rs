@@ -1,7 +1,7 @@
 //! Keeps an instance of a resident machine that has followed the log, and measures what a replay would cost.
 //!
 //! A crashed command destroys the machine's instance. The standby instance then takes over, so that no client
-//! waits for a replay. It also writes the next snapshot, which would need the same replay.
+//! waits for a replay. It writes no snapshot, because its successor could not catch up with a busy machine.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 

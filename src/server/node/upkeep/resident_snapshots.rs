@@ -212,7 +212,7 @@ fn save_timed(
     if resident.saved() >= index && !replica.usage.lock().has_failed_save {
         return Ok(resident.saved());
     }
-    let history = ReplaySource::with_standby(context, replica);
+    let history = ReplaySource::of(context, group);
     if history.stand_ins()?.keys().any(|entry| *entry > index) {
         return Err(Error::Unavailable("a corrected module is taking over: try again".into()));
     }

@@ -87,17 +87,21 @@ impl Standbys {
         let is_needed = fuel > 0 && fuel + FUEL_PER_ENTRY * entries >= REPLAY_FUEL;
         let mut instance = replica.standby.lock();
         let is_current = instance.as_ref().is_some_and(|instance| instance.index() >= index);
-        // A save takes the instance, and its snapshot is the shorter way to the next one.
-        if is_needed && !is_current && (instance.is_some() || !resident.is_saving()) {
+        let saved = resident.saved();
+        if !is_current && (is_needed || instance.is_some()) {
+            // A snapshot is the shorter way for an instance that has fallen behind it.
+            instance.take_if(|instance| instance.index() < saved);
             let history = ReplaySource::of(&self.context, replica.group);
             match resident.executor().follow(instance.take().map(|boxed| *boxed), &history, index) {
                 Ok(followed) => *instance = Some(Box::new(followed)),
+                // A new snapshot has taken the log away.
+                Err(_) if resident.saved() != saved => {}
                 Err(why) => {
                     tracing::debug!(machine = machine.record.name, ?why, "cannot keep a standby instance");
                     self.failed.insert(replica.group, now_ms);
                 }
             }
         }
-        fuel > 0 && idle_ms < BUSY_MS
+        ReplayCost::of(replica).fuel() > 0 && idle_ms < BUSY_MS
     }
 }
