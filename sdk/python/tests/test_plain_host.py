@@ -51,6 +51,8 @@ def run(folder: Path, machine: str, *arguments: str) -> None:
 
 @pytest.mark.parametrize("world", ["stored", "resident"])
 def test_the_templates_pass(tmp_path: Path, world: str) -> None:
+    for file in (TEMPLATE / world).glob("*.py"):
+        shutil.copy(file, tmp_path)
     run(tmp_path, (TEMPLATE / world / "machine.py").read_text(), "test_machine.py")
 
 
