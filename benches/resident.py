@@ -183,6 +183,11 @@ def measure_memory(program: str) -> None:
         print(f"  {commands} commands: {peaks}")
 
 
+def saving_s(node: Node) -> float:
+    """The processor time of snapshots, without that of their replay, which the standby instance has too."""
+    return node.thread_s("snapshotter") - node.thread_s("standby")
+
+
 def measure_snapshots(program: str) -> None:
     command = calibrated_command(program)
     print(f"One client sends commands of {COMMAND_MS} ms without a pause")
@@ -193,7 +198,7 @@ def measure_snapshots(program: str) -> None:
             snapshots = [node.newest_snapshot()]
             latencies = []
             begun = time.perf_counter()
-            used_s = node.thread_s("snapshotter")
+            used_s = saving_s(node)
             # The run begins and ends with a new snapshot, so that it has whole cycles of work and rest.
             while True:
                 latencies += [node.call_ms("apply", command) for _ in range(100)]
@@ -203,7 +208,7 @@ def measure_snapshots(program: str) -> None:
                     snapshots.append(newest)
                     if elapsed_s >= LOAD_S:
                         break
-            share = (node.thread_s("snapshotter") - used_s) / elapsed_s
+            share = (saving_s(node) - used_s) / elapsed_s
         print(f"  {state}: {len(snapshots) - 1} snapshots in {elapsed_s:.0f} s take {share:.1%} of a core")
         median, tail = (statistics.quantiles(latencies, n=1000)[rank] for rank in [499, 998])
         print(f"    latency: median {median:.1f} ms, 99.9 % {tail:.1f} ms, longest {max(latencies):,.1f} ms")

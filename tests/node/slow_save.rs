@@ -121,7 +121,7 @@ async fn an_upgrade_that_cannot_hand_the_state_over_says_why() {
     create(&node, "traps", &saves("unreachable")).await;
     create(&node, "saves", &restores).await;
     let next = push(&node, &restores).await.unwrap().digest;
-    for (machine, reason) in [("traps", "cannot save its state: "), ("saves", "cannot restore the state: ")] {
+    for (machine, reason) in [("traps", "(`save` fails: "), ("saves", "(`restore` fails: ")] {
         let applied = replica(&node, machine).applied;
         let Err(Error::Guest(why)) = node.upgrade_machine(machine, next, Bytes::new()).await else {
             panic!("{machine} was upgraded")
