@@ -77,7 +77,7 @@ fn a_restore_that_the_guest_refuses_is_reported() {
     let source = Box::new(std::io::Cursor::new(b"abc".to_vec()));
     let (_, ending) = instance.restore(CallState::for_restore(empty_view(), source));
     let Ending::Refused(refusal) = ending else { panic!("{ending:?}") };
-    assert!(refusal.message.contains("3 bytes"), "{}", refusal.message);
+    assert!(refusal.message.contains("the snapshot ends too early"), "{}", refusal.message);
 }
 
 /// Runs a guest with this body of `apply`. Returns the call state, the ending and the fuel that was used.
