@@ -192,6 +192,9 @@ impl ClusterVersion {
     /// From this one on, a corrected module can stand in for one that cannot save or restore its state.
     #[doc(hidden)]
     pub const STAND_INS: ClusterVersion = ClusterVersion(11);
+    /// From this one on, no instance serves two strangers, and a query can have an access function.
+    #[doc(hidden)]
+    pub const SEPARATION: ClusterVersion = ClusterVersion(11);
     /// The newest one that this build supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::CHECKED_COPIES;
 

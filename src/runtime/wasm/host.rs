@@ -32,6 +32,11 @@ pub struct OptionalImport {
 
 /// All optional imports. The check of uploads and the builds of Python and JavaScript read this table.
 pub const OPTIONAL_IMPORTS: &[OptionalImport] = &[
+    OptionalImport {
+        name: "access",
+        functions: &["grant-access", "current-verdict"],
+        since: ClusterVersion::SEPARATION,
+    },
     OptionalImport { name: "identity", functions: &["user"], since: ClusterVersion::IDENTITY },
     OptionalImport {
         name: "messages",
