@@ -91,6 +91,9 @@ const GO: &[File] = files! {
 const GO_STORED: &[File] = files! {
     "wit_exports.go" <- "templates/go/stored/wit_exports.go",
     "machine/machine.go" <- "templates/go/stored/machine/machine.go",
+    "gen/statehouse_machine_access/empty.s" <- "templates/go/stored/gen/statehouse_machine_access/empty.s",
+    "gen/statehouse_machine_access/wit_bindings.go" <-
+        "templates/go/stored/gen/statehouse_machine_access/wit_bindings.go",
     "gen/statehouse_machine_store/empty.s" <- "templates/go/stored/gen/statehouse_machine_store/empty.s",
     "gen/statehouse_machine_store/wit_bindings.go" <-
         "templates/go/stored/gen/statehouse_machine_store/wit_bindings.go",

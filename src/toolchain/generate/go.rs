@@ -49,6 +49,8 @@ pub(super) const PROJECT: &[File] = files! {
     "gen/host/host_wasm.go" <- "templates/typed/go/gen/host/host_wasm.go",
     "gen/wit/runtime/runtime_wasm.go" <- "templates/go/gen/wit/runtime/runtime.go",
     "gen/wit/types/types_wasm.go" <- "templates/go/gen/wit/types/types.go",
+    "gen/statehouse_machine_access/bindings_wasm.go" <-
+        "templates/go/stored/gen/statehouse_machine_access/wit_bindings.go",
     "gen/statehouse_machine_store/bindings_wasm.go" <-
         "templates/go/stored/gen/statehouse_machine_store/wit_bindings.go",
     "gen/statehouse_machine_store/direct_wasm.go" <-

@@ -3,6 +3,14 @@
 #include <stdlib.h>
 #include <string.h>
 
+// Imported Functions from `statehouse:machine/access@0.1.0`
+
+__attribute__((__import_module__("statehouse:machine/access@0.1.0"), __import_name__("grant-access")))
+extern void __wasm_import_statehouse_machine_access_grant_access(uint8_t *, size_t);
+
+__attribute__((__import_module__("statehouse:machine/access@0.1.0"), __import_name__("current-verdict")))
+extern void __wasm_import_statehouse_machine_access_current_verdict(uint8_t *);
+
 // Imported Functions from `statehouse:machine/identity@0.1.0`
 
 __attribute__((__import_module__("statehouse:machine/identity@0.1.0"), __import_name__("user")))
@@ -160,12 +168,6 @@ static uint8_t RET_AREA[(4*sizeof(void*))];
 
 // Helper Functions
 
-void stored_option_string_free(stored_option_string_t *ptr) {
-  if (ptr->is_some) {
-    stored_string_free(&ptr->val);
-  }
-}
-
 void stored_list_u8_free(stored_list_u8_t *ptr) {
   size_t list_len = ptr->len;
   if (list_len > 0) {
@@ -176,6 +178,18 @@ void stored_list_u8_free(stored_list_u8_t *ptr) {
   }
 }
 
+void stored_option_list_u8_free(stored_option_list_u8_t *ptr) {
+  if (ptr->is_some) {
+    stored_list_u8_free(&ptr->val);
+  }
+}
+
+void stored_option_string_free(stored_option_string_t *ptr) {
+  if (ptr->is_some) {
+    stored_string_free(&ptr->val);
+  }
+}
+
 void statehouse_machine_messages_outcome_free(statehouse_machine_messages_outcome_t *ptr) {
   stored_list_u8_free(&ptr->body);
 }
@@ -183,12 +197,6 @@ void statehouse_machine_messages_outcome_free(statehouse_machine_messages_outcom
 void statehouse_machine_messages_result_u64_failure_free(statehouse_machine_messages_result_u64_failure_t *ptr) {
   if (!ptr->is_err) {
   } else {
-  }
-}
-
-void stored_option_list_u8_free(stored_option_list_u8_t *ptr) {
-  if (ptr->is_some) {
-    stored_list_u8_free(&ptr->val);
   }
 }
 
@@ -380,6 +388,31 @@ void stored_string_free(stored_string_t *ret) {
 }
 
 // Component Adapters
+
+void statehouse_machine_access_grant_access(stored_list_u8_t *verdict) {
+  __wasm_import_statehouse_machine_access_grant_access((uint8_t *) (*verdict).ptr, (*verdict).len);
+}
+
+bool statehouse_machine_access_current_verdict(stored_list_u8_t *ret) {
+  __attribute__((__aligned__(sizeof(void*))))
+  uint8_t ret_area[(3*sizeof(void*))];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_statehouse_machine_access_current_verdict(ptr);
+  stored_option_list_u8_t option;
+  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
+    case 0: {
+      option.is_some = false;
+      break;
+    }
+    case 1: {
+      option.is_some = true;
+      option.val = (stored_list_u8_t) { (uint8_t*)(*((uint8_t **) (ptr + sizeof(void*)))), (*((size_t*) (ptr + (2*sizeof(void*))))) };
+      break;
+    }
+  }
+  *ret = option.val;
+  return option.is_some;
+}
 
 bool statehouse_machine_identity_user(stored_string_t *ret) {
   __attribute__((__aligned__(sizeof(void*))))

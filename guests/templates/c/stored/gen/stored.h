@@ -15,6 +15,16 @@ typedef struct stored_string_t {
 } stored_string_t;
 
 typedef struct {
+  uint8_t *ptr;
+  size_t len;
+} stored_list_u8_t;
+
+typedef struct {
+  bool is_some;
+  stored_list_u8_t val;
+} stored_option_list_u8_t;
+
+typedef struct {
   bool is_some;
   stored_string_t val;
 } stored_option_string_t;
@@ -46,11 +56,6 @@ typedef uint8_t statehouse_machine_messages_status_t;
 // It may or may not have taken effect: for example, an operator dropped it.
 #define STATEHOUSE_MACHINE_MESSAGES_STATUS_UNKNOWN 5
 
-typedef struct {
-  uint8_t *ptr;
-  size_t len;
-} stored_list_u8_t;
-
 // The end of the message or webhook `id`. For `answered` and `refused`, `code` is the refusal's code or the HTTP
 // status, and `body` is the answer, the refusal's message, or the first 64 KiB of the response. Otherwise `code` is 0,
 // and `body` explains the status in English.
@@ -68,11 +73,6 @@ typedef struct {
     statehouse_machine_messages_failure_t err;
   } val;
 } statehouse_machine_messages_result_u64_failure_t;
-
-typedef struct {
-  bool is_some;
-  stored_list_u8_t val;
-} stored_option_list_u8_t;
 
 typedef struct {
   bool is_some;
@@ -272,6 +272,12 @@ typedef struct {
   } val;
 } exports_statehouse_machine_behavior_result_list_u8_refusal_t;
 
+// Imported Functions from `statehouse:machine/access@0.1.0`
+// Sets the verdict, of at most 1 KiB. It traps anywhere but in the first part of a query.
+extern void statehouse_machine_access_grant_access(stored_list_u8_t *verdict);
+// Returns the verdict, if the current call is the second part of a query.
+extern bool statehouse_machine_access_current_verdict(stored_list_u8_t *ret);
+
 // Imported Functions from `statehouse:machine/identity@0.1.0`
 // Returns the user who sent the command or query, or who creates or upgrades the machine. It is the same on every
 // replica. There is none if the cluster has no users, if the caller is anonymous, or if the input is `lease-ended`, a
@@ -348,15 +354,15 @@ bool exports_statehouse_machine_behavior_query(exports_statehouse_machine_behavi
 
 // Helper Functions
 
-void stored_option_string_free(stored_option_string_t *ptr);
-
 void stored_list_u8_free(stored_list_u8_t *ptr);
+
+void stored_option_list_u8_free(stored_option_list_u8_t *ptr);
+
+void stored_option_string_free(stored_option_string_t *ptr);
 
 void statehouse_machine_messages_outcome_free(statehouse_machine_messages_outcome_t *ptr);
 
 void statehouse_machine_messages_result_u64_failure_free(statehouse_machine_messages_result_u64_failure_t *ptr);
-
-void stored_option_list_u8_free(stored_option_list_u8_t *ptr);
 
 void stored_option_u64_free(stored_option_u64_t *ptr);
 
