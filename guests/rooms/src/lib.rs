@@ -5,16 +5,50 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use statehouse_guest::typed::{Context, Table, View, machine};
+use statehouse_guest::typed::{Context, SharedView, Table, View, machine};
 
 const MESSAGES: Table<(u32, u32), String> = Table::new("messages");
 /// The end of each membership, if it has one.
 const MEMBERS: Table<(u32, String), Option<u64>> = Table::new("members");
 
+/// Whether the caller is a member. It reads the time if the membership has an end.
 fn is_member(view: &View, room: u32) -> bool {
     let membership = MEMBERS.get(view, (room, view.user().unwrap_or_default()));
-    membership.is_some_and(|end| end.is_none_or(|end_ms| view.time_ms() < end_ms))
-        || view.roles().iter().any(|role| role == "moderator")
+    membership.is_some_and(|end| end.is_none_or(|end_ms| view.time_ms() < end_ms)) || is_moderator(view)
+}
+
+/// The same with `is_before`, so that the verdict holds until the end.
+fn is_member_until_end(view: &View, room: u32) -> bool {
+    let membership = MEMBERS.get(view, (room, view.user().unwrap_or_default()));
+    membership.is_some_and(|end| end.is_none_or(|end_ms| view.is_before(end_ms))) || is_moderator(view)
+}
+
+fn is_moderator(view: &View) -> bool {
+    view.roles().iter().any(|role| role == "moderator")
+}
+
+fn members_only(is_member: bool) -> Result<bool, String> {
+    if is_member { Ok(true) } else { Err("members only".into()) }
+}
+
+fn tier(view: &View, room: u32, _limit: u32) -> Option<String> {
+    let mut tiers = [(9, "staff"), (room, "guest")].into_iter();
+    tiers.find(|(room, _)| is_member_until_end(view, *room)).map(|(_, tier)| tier.into())
+}
+
+/// The imports that a query's view does not offer.
+#[cfg(target_family = "wasm")]
+use statehouse_guest::component as imports;
+
+#[cfg(not(target_family = "wasm"))]
+mod imports {
+    pub fn user() -> Option<String> {
+        panic!("only a component has imports")
+    }
+
+    pub fn random_u64() -> u64 {
+        panic!("only a component has imports")
+    }
 }
 
 #[machine(package = "tests:rooms")]
@@ -48,23 +82,53 @@ pub mod rooms {
 
     /// The latest messages, for anyone.
     #[query]
-    fn public(view: &View, room: u32, limit: u32) -> Vec<String> {
+    fn public(view: &SharedView, room: u32, limit: u32) -> Vec<String> {
         MESSAGES.iter(view).prefix(room).rev().take(limit as usize).map(|(_, text)| text).collect()
     }
 
     /// The same for members.
+    #[query(access = |view, room, _| members_only(is_member_until_end(view, room)))]
+    fn private(view: &SharedView, _: bool, room: u32, limit: u32) -> Result<Vec<String>, String> {
+        Ok(public(view, room, limit))
+    }
+
+    /// The same with an access function that reads the time.
+    #[query(access = |view, room, _| members_only(is_member(view, room)))]
+    fn timed(view: &SharedView, _: bool, room: u32, limit: u32) -> Result<Vec<String>, String> {
+        Ok(public(view, room, limit))
+    }
+
+    /// The same with a plain access check.
     #[query]
-    fn private(view: &View, room: u32, limit: u32) -> Result<Vec<String>, String> {
+    fn checked(view: &View, room: u32, limit: u32) -> Result<Vec<String>, String> {
         if !view.check_access(|| is_member(view, room)) {
             return Err("members only".into());
         }
         Ok(public(view, room, limit))
     }
 
-    /// The same without an access check, so that each user needs a run.
+    /// The same without an access check.
     #[query]
     fn unshared(view: &View, room: u32, limit: u32) -> Result<Vec<String>, String> {
         if is_member(view, room) { Ok(public(view, room, limit)) } else { Err("members only".into()) }
+    }
+
+    /// The verdict, and then the latest messages. Members of room 9 are staff, and other members are guests.
+    #[query(access = tier)]
+    fn tiered(view: &SharedView, tier: String, room: u32, limit: u32) -> Vec<String> {
+        [vec![tier], public(view, room, limit)].concat()
+    }
+
+    /// Asks for the user after its access function, which traps.
+    #[query(access = |_| true)]
+    fn nosy(_: &SharedView, _: bool) -> String {
+        imports::user().unwrap_or_default()
+    }
+
+    /// A random number, without a look at the caller.
+    #[query]
+    fn dice(_: &View) -> u32 {
+        imports::random_u64() as u32
     }
 
     /// Whether the caller may read the rooms 0 and 1.

@@ -3,9 +3,6 @@
 //! A stored machine starts each batch in a fresh instance. There, the first allocation of the standard
 //! allocator grows the memory, which costs the host two system calls: more than a small command itself.
 
-#[cfg(all(feature = "typed", target_arch = "wasm32", not(target_feature = "atomics")))]
-pub(crate) mod watch;
-
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::{Cell, UnsafeCell};
 
@@ -14,8 +11,8 @@ const BUFFER_BYTES: usize = 32 << 10;
 /// Takes blocks from the buffer one after the other, and starts again when all are freed. Blocks that do not
 /// fit come from the allocator `A`.
 #[repr(C, align(8))]
-struct Heap<A, const BYTES: usize = BUFFER_BYTES> {
-    buffer: UnsafeCell<[u8; BYTES]>,
+struct Heap<A> {
+    buffer: UnsafeCell<[u8; BUFFER_BYTES]>,
     /// The end of the last block in the buffer.
     used_bytes: Cell<usize>,
     /// The number of blocks in the buffer that are not freed.
@@ -27,13 +24,18 @@ struct Heap<A, const BYTES: usize = BUFFER_BYTES> {
 #[cfg(all(target_family = "wasm", not(target_feature = "atomics")))]
 unsafe impl<A> Sync for Heap<A> {}
 
-#[cfg(all(not(feature = "typed"), target_family = "wasm", not(target_feature = "atomics")))]
+#[cfg(all(target_family = "wasm", not(target_feature = "atomics")))]
 #[global_allocator]
 static HEAP: Heap<System> = Heap::new(System);
 
-impl<A, const BYTES: usize> Heap<A, BYTES> {
+impl<A> Heap<A> {
     const fn new(overflow: A) -> Self {
-        Heap { buffer: UnsafeCell::new([0; BYTES]), used_bytes: Cell::new(0), blocks: Cell::new(0), overflow }
+        Heap {
+            buffer: UnsafeCell::new([0; BUFFER_BYTES]),
+            used_bytes: Cell::new(0),
+            blocks: Cell::new(0),
+            overflow,
+        }
     }
 
     fn start(&self) -> *mut u8 {
@@ -42,7 +44,7 @@ impl<A, const BYTES: usize> Heap<A, BYTES> {
 
     /// The position of a block in the buffer; `None` for a block of the other allocator.
     fn offset_of(&self, block: *mut u8) -> Option<usize> {
-        Some(block.addr().wrapping_sub(self.start().addr())).filter(|&offset| offset < BYTES)
+        Some(block.addr().wrapping_sub(self.start().addr())).filter(|&offset| offset < BUFFER_BYTES)
     }
 
     /// Takes a block from the buffer, if it fits.
@@ -51,7 +53,7 @@ impl<A, const BYTES: usize> Heap<A, BYTES> {
         // An alignment is a power of two.
         let used_bytes = self.used_bytes.get();
         let offset = used_bytes + ((start + used_bytes).wrapping_neg() & (layout.align() - 1));
-        self.used_bytes.set(offset.checked_add(layout.size()).filter(|&end| end <= BYTES)?);
+        self.used_bytes.set(offset.checked_add(layout.size()).filter(|&end| end <= BUFFER_BYTES)?);
         self.blocks.set(self.blocks.get() + 1);
         Some(self.start().wrapping_add(offset))
     }
@@ -59,7 +61,7 @@ impl<A, const BYTES: usize> Heap<A, BYTES> {
 
 // SAFETY: blocks in the buffer are aligned, and lie below `used_bytes`, above which the next one begins. No
 // block is empty, so its address tells which allocator it came from.
-unsafe impl<A: GlobalAlloc, const BYTES: usize> GlobalAlloc for Heap<A, BYTES> {
+unsafe impl<A: GlobalAlloc> GlobalAlloc for Heap<A> {
     // SAFETY: the caller passes a size above zero.
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller's promises are passed on.

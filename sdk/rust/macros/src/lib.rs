@@ -1,5 +1,6 @@
 //! The macros of Statehouse's typed machines. Use them through `statehouse-guest` or `statehouse-codec`.
 
+mod access;
 mod atomic;
 mod derive;
 mod discovery;
@@ -55,6 +56,9 @@ pub fn derive_key(input: TokenStream) -> TokenStream {
 ///
 /// Adds two types to the module. The component exports `Machine`, whose functions encode the commands and
 /// tasks for timers and replies. `TestHost` has a method for each command and query.
+///
+/// `#[query(access = FUNCTION)]` gives a query an access function, which takes a `&View` and the query's
+/// arguments. The query then takes a `&SharedView`, the function's verdict, and the arguments.
 ///
 /// `#[table(version = 3, from_1 = f, from_2 = g)]` on a table's constant in the module gives the table a
 /// version. Each function converts a row of its version to the next one.

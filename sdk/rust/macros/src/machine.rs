@@ -9,6 +9,7 @@ use syn::{
     Signature, Type, parse_quote,
 };
 
+use crate::access::Access;
 use crate::discovery::{Discovery, discover};
 use crate::members::{FIELD_OPTIONS, Field, Label, Passing, Record, check_unique, docs, is_name};
 use crate::{atomic, lost_changes, overwrites, tables};
@@ -53,6 +54,7 @@ struct Function {
     label: Label,
     /// The `E` of `&Context<E>`.
     event: Option<Type>,
+    access: Option<Access>,
     arguments: Arguments,
     result: Type,
 }
@@ -108,7 +110,9 @@ pub fn expand(options: TokenStream, module: TokenStream) -> Result<TokenStream> 
     items.push(Item::Verbatim(if errors.is_empty() {
         let interface = interface(&package, &docs, &functions, &discovery, &marked);
         let dispatch = dispatch(&functions, &marked, !discovery.candidates.is_empty());
-        [interface, calls(&functions), dispatch, test_host(&functions)].into_iter().collect()
+        [interface, calls(&functions), access_functions(&functions), dispatch, test_host(&functions)]
+            .into_iter()
+            .collect()
     } else {
         errors.iter().map(Error::to_compile_error).collect()
     }));
@@ -192,24 +196,26 @@ impl Function {
         if let Some(second) = marks.get(1) {
             return Err(Error::new_spanned(second, "a function can have only one of these attributes"));
         }
-        marks[0].meta.require_path_only()?;
+        let access = Access::parse(marks[0], &original.sig)?;
         let options: &[&str] = if role == Role::Task { &["formerly"] } else { &[] };
-        Function::new(role, Label::new(&original.sig.ident, &original.attrs, options)?, &original.sig)
-            .map(Some)
+        let label = Label::new(&original.sig.ident, &original.attrs, options)?;
+        Function::new(role, label, access, &original.sig).map(Some)
     }
 
-    fn new(role: Role, label: Label, signature: &Signature) -> Result<Function> {
+    fn new(role: Role, label: Label, access: Option<Access>, signature: &Signature) -> Result<Function> {
         check_signature(signature)?;
-        let event = context_event(role, signature)?;
+        let event = context_event(role, access.is_some(), signature)?;
         if role == Role::LeaseEnded && signature.inputs.len() != 2 {
             let message = "expected the parameters `(ctx: &Context, lease: EndedLease)`";
             return Err(Error::new(signature.paren_token.span.join(), message));
         }
-        let inputs = signature.inputs.iter().skip(1).filter(|_| role != Role::LeaseEnded);
+        let given = if access.is_some() { 2 } else { 1 };
+        let inputs = signature.inputs.iter().skip(given).filter(|_| role != Role::LeaseEnded);
         Ok(Function {
             role,
             label,
             event,
+            access,
             arguments: Arguments::new(inputs, if role == Role::Task { FIELD_OPTIONS } else { &[] })?,
             result: result_type(signature),
         })
@@ -238,6 +244,7 @@ impl Function {
     fn call(&self, event: &TokenStream, arguments: &TokenStream) -> TokenStream {
         let (runtime, ident, result) = (runtime(), &self.label.ident, &self.result);
         let context = match (self.role, &self.event) {
+            (Role::Query, _) if self.access.is_some() => quote!(#runtime::shared_view(view, store)),
             (Role::Query, _) => quote!(#runtime::view(view, store)),
             (_, Some(_)) => quote!(#runtime::context::<#event>(&__journal)),
             (_, None) => quote!(#runtime::context::<::statehouse_guest::typed::NoEvents>(&__journal)),
@@ -270,7 +277,15 @@ impl Function {
         let arguments = record.fields.iter().zip(&variables).map(|(field, variable)| {
             if field.passing == Passing::Owned { quote!(#variable) } else { quote!(&#variable) }
         });
-        let call = self.call(event, &quote!(#(#arguments),*));
+        let arguments = quote!(#(#arguments),*);
+        let call = match &self.access {
+            Some(access) => {
+                let (statement, verdict) = access.verdict(&self.label, &arguments);
+                let call = self.call(event, &quote!(#verdict, #arguments));
+                quote!(#statement #call)
+            }
+            None => self.call(event, &arguments),
+        };
         quote!({
             let (#(#variables,)*) = call.arguments(|reader, members| {
                 #read
@@ -318,17 +333,25 @@ pub fn result_type(signature: &Signature) -> Type {
 }
 
 /// Checks the first parameter, and returns the `E` of `&Context<E>`.
-fn context_event(role: Role, signature: &Signature) -> Result<Option<Type>> {
-    let (expected, message) = match role {
-        Role::Query => ("View", "the first parameter of a query must be `&View`: a query cannot write"),
-        _ => ("Context", "the first parameter must be `&Context`, or `&Context<Event>` to emit events"),
+fn context_event(role: Role, has_access: bool, signature: &Signature) -> Result<Option<Type>> {
+    let (expected, message): (&[&str], _) = match role {
+        Role::Query if has_access => (
+            &["SharedView"],
+            "the first parameter of a query with an access function must be `&SharedView`, which has no \
+             caller: return the user, role or claim that the query needs from the access function",
+        ),
+        Role::Query => {
+            (&["View", "SharedView"], "the first parameter of a query must be `&View`: a query cannot write")
+        }
+        _ => (&["Context"], "the first parameter must be `&Context`, or `&Context<Event>` to emit events"),
     };
     let first = signature.inputs.first();
     if let Some(FnArg::Typed(first)) = first
         && let Type::Reference(reference) = ungrouped(&first.ty)
         && reference.mutability.is_none()
         && let Type::Path(path) = ungrouped(&reference.elem)
-        && let Some(last) = path.path.segments.last().filter(|last| last.ident == expected)
+        && let Some(last) = path.path.segments.last()
+        && expected.iter().any(|name| last.ident == name)
     {
         let PathArguments::AngleBracketed(generics) = &last.arguments else { return Ok(None) };
         return Ok(generics.args.iter().find_map(|argument| match argument {
@@ -353,7 +376,16 @@ fn parameter(input: &FnArg, options: &[&str]) -> Result<(Field, Type)> {
         || Error::new_spanned(input, "this parameter needs a plain name, which callers use in JSON");
     let FnArg::Typed(input) = input else { return Err(unnamed()) };
     let Pat::Ident(pattern) = &*input.pat else { return Err(unnamed()) };
-    let (ty, passing) = match ungrouped(&input.ty) {
+    let (ty, passing) = owned_type(&input.ty)?;
+    Ok((
+        Field { label: Label::new(&pattern.ident, &input.attrs, options)?, ty, passing },
+        (*input.ty).clone(),
+    ))
+}
+
+/// The type that is decoded for a parameter, and the way in which the function takes it.
+pub fn owned_type(declared: &Type) -> Result<(Type, Passing)> {
+    Ok(match ungrouped(declared) {
         Type::Reference(reference) if reference.mutability.is_some() => {
             return Err(Error::new_spanned(reference, "take this argument by value or by `&`"));
         }
@@ -367,11 +399,7 @@ fn parameter(input: &FnArg, options: &[&str]) -> Result<(Field, Type)> {
             ty => (ty.clone(), Passing::Reference),
         },
         ty => (ty.clone(), Passing::Owned),
-    };
-    Ok((
-        Field { label: Label::new(&pattern.ident, &input.attrs, options)?, ty, passing },
-        (*input.ty).clone(),
-    ))
+    })
 }
 
 /// Defines `Machine` and its description.
@@ -446,6 +474,14 @@ fn calls(functions: &[Function]) -> TokenStream {
             #(#calls)*
         }
     }
+}
+
+/// Defines the first part of each query that has an access function.
+fn access_functions(functions: &[Function]) -> TokenStream {
+    let definition = |Function { access, label, arguments, result, .. }: &Function| {
+        Some(access.as_ref()?.definition(label, &arguments.declared, result))
+    };
+    functions.iter().filter_map(definition).collect()
 }
 
 /// An expression that finds the function of `command`. Only a machine with tasks asks for the command's
@@ -528,6 +564,9 @@ fn dispatch(functions: &[Function], marked: &[tables::Marked], has_tables: bool)
 fn test_method(function: &Function) -> Option<TokenStream> {
     let (receiver, send, host) = match function.role {
         Role::Command => (quote!(&mut self), quote!(test_command), quote!(Machine::INTERFACE, &mut self.0)),
+        Role::Query if function.access.is_some() => {
+            (quote!(&self), quote!(test_guarded_query), quote!(&self.0))
+        }
         Role::Query => (quote!(&self), quote!(test_query), quote!(&self.0)),
         _ => return None,
     };
@@ -536,9 +575,13 @@ fn test_method(function: &Function) -> Option<TokenStream> {
     let method = if is_taken { format_ident!("{ident}_") } else { ident.clone() };
     let (runtime, (parameters, write)) = (runtime(), function.arguments.writer());
     let docs = format!("Calls `{name}`.");
+    let returned = match function.access {
+        Some(_) => quote!(::core::result::Result<#result, ::statehouse_guest::typed::AccessDenied>),
+        None => quote!(#result),
+    };
     Some(quote! {
         #[doc = #docs]
-        pub fn #method(#receiver, #parameters) -> #result {
+        pub fn #method(#receiver, #parameters) -> #returned {
             #runtime::#send::<#result>(#host, #name, #write)
         }
     })

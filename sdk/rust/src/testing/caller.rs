@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 
+use super::access::current_verdict;
 use super::json::Json;
 use super::{TestHost, globals};
 
@@ -34,19 +35,26 @@ impl Caller {
     }
 }
 
+/// Reads a part of the caller. Panics in the second part of a query, where a node would trap.
+fn ask<T>(part: &str, read: impl FnOnce(&Caller) -> T) -> T {
+    assert!(
+        current_verdict().is_none(),
+        "a query asked for the caller's {part} after its access function: return that from the function"
+    );
+    globals::note(part);
+    CALLER.with_borrow(read)
+}
+
 pub(crate) fn user() -> Option<String> {
-    globals::note("user");
-    CALLER.with_borrow(|caller| caller.user.clone())
+    ask("user", |caller| caller.user.clone())
 }
 
 pub(crate) fn roles() -> Vec<String> {
-    globals::note("roles");
-    CALLER.with_borrow(|caller| caller.roles.clone())
+    ask("roles", |caller| caller.roles.clone())
 }
 
 pub(crate) fn claims() -> String {
-    globals::note("claims");
-    CALLER.with_borrow(|caller| caller.claims.as_deref().unwrap_or("{}").to_owned())
+    ask("claims", |caller| caller.claims.as_deref().unwrap_or("{}").to_owned())
 }
 
 impl TestHost {

@@ -5,6 +5,7 @@
 //! [`TestHost::settle`] ends them. Exceeding a limit of the contract panics, where a node would trap. The
 //! host also panics if a resident machine changes its memory and then refuses the input.
 
+mod access;
 mod caller;
 mod coverage;
 mod delivery;
@@ -20,6 +21,8 @@ mod syntax;
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
+#[cfg(feature = "typed")]
+pub(crate) use self::access::{current_verdict, grant_access};
 use self::caller::{CALLER, Caller};
 pub(crate) use self::caller::{claims, roles, user};
 use self::guest::{Guest, Input, ResidentGuest, StoredGuest};
@@ -130,11 +133,14 @@ impl TestHost {
         let (index, time_ms, revision) = self.host.place();
         let view = View { host: &self.host, index, time_ms, revision };
         let query = || self.host.reading(|| self.guest.query(&view, &self.host, request));
-        let answer = if self.checks_globals && self.guest.is_stored() {
-            globals::run_twice(&format!("the query {}", shown(request)), query, || self.host.drop_log_lines())
-        } else {
-            query()
-        };
+        let answer = access::run_parts(|| {
+            if self.checks_globals && self.guest.is_stored() {
+                let name = format!("the query {}", shown(request));
+                globals::run_twice(&name, query, || self.host.drop_log_lines())
+            } else {
+                query()
+            }
+        });
         assert!(self.guest.save() == before, "the query changed the machine: {}", shown(request));
         check_answer(&answer);
         answer

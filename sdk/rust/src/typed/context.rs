@@ -15,8 +15,9 @@ use crate::{Change, LeaseEnd, LeaseFailure, LogLevel, Refusal, Store};
 /// Enough for most keys and rows.
 const BUFFER_BYTES: usize = 200;
 
-/// Read access to the machine. Queries receive it, and a [`Context`] dereferences to it.
-pub struct View<'a> {
+/// Read access to the machine, without the caller. A query with an access function receives it, and a
+/// [`View`] dereferences to it.
+pub struct SharedView<'a> {
     place: crate::View<'a>,
     #[cfg_attr(target_family = "wasm", allow(dead_code, reason = "a component has only one store"))]
     map: &'a dyn Map,
@@ -27,11 +28,11 @@ pub struct View<'a> {
     pub(super) refusal: OnceCell<PendingRefusal>,
 }
 
-impl<'a> View<'a> {
+impl<'a> SharedView<'a> {
     #[inline]
-    pub(super) fn new(view: &crate::View<'a>, store: &Store<'a>) -> View<'a> {
+    pub(super) fn new(view: &crate::View<'a>, store: &Store<'a>) -> SharedView<'a> {
         let buffer = RefCell::new(Vec::with_capacity(BUFFER_BYTES));
-        View {
+        SharedView {
             place: crate::View { ..*view },
             map: store.map,
             journal: None,
@@ -51,10 +52,11 @@ impl<'a> View<'a> {
         super::chrono::DateTime::UNIX_EPOCH + Duration::from_millis(self.time_ms())
     }
 
-    /// The user that made the call. `None` if the cluster has no users, for an anonymous caller, when a
-    /// lease ends, and for a timer or a reply.
-    pub fn user(&self) -> Option<String> {
-        self.place.user()
+    /// Whether the log's clock is before this time, in milliseconds since the Unix epoch. Unlike a query that
+    /// reads the clock, one that only asks this can be reused until that time.
+    pub fn is_before(&self, time_ms: u64) -> bool {
+        let answer = self.is_observed().then(|| self.map().get(format!("\0?before:{time_ms}").as_bytes()));
+        answer.flatten().map_or_else(|| self.time_ms() < time_ms, |answer| answer == b"true")
     }
 
     /// The position of the current batch in the machine's log.
@@ -67,39 +69,18 @@ impl<'a> View<'a> {
         self.position(b"\0?revision", self.place.revision())
     }
 
-    /// Decides whether the caller has access. If a query looks at its caller only in one such check, all
-    /// users with the same verdict share the rest of its run. That needs the feature `heap`, and a check that
-    /// changes no variable outside it.
-    #[must_use]
-    pub fn check_access(&self, decide: impl Fn() -> bool) -> bool {
-        match self.ask(b"\0?check").as_deref() {
-            Some(b"allowed") => true,
-            Some(b"denied") => false,
-            #[cfg(all(feature = "heap", target_arch = "wasm32", not(target_feature = "atomics")))]
-            Some(b"report") => {
-                // The buffer is the only part of a view that reading changes.
-                self.buffer.take();
-                let (is_allowed, has_changes) =
-                    crate::heap::watch::watch_memory(&|| (decide(), self.buffer.take()).0);
-                if !has_changes {
-                    self.ask(if is_allowed { b"\0?allowed" } else { b"\0?denied" });
-                }
-                is_allowed
-            }
-            _ => decide(),
-        }
-    }
-
-    /// Asks a node that observes the query, in order to reuse its answer. Such a query has a blank position.
+    /// Whether a node observes the query, in order to reuse its answer. Such a query has a blank position,
+    /// and asks for each part by reading a reserved key.
     #[inline]
-    fn ask(&self, question: &[u8]) -> Option<Vec<u8>> {
-        if self.place.revision() == 0 { self.map().get(question) } else { None }
+    fn is_observed(&self) -> bool {
+        self.place.revision() == 0
     }
 
     #[inline]
     fn position(&self, question: &[u8], given: u64) -> u64 {
         let append = |number: u64, digit: u8| number * 10 + u64::from(digit - b'0');
-        self.ask(question).map_or(given, |digits| digits.into_iter().fold(0, append))
+        let answer = if self.is_observed() { self.map().get(question) } else { None };
+        answer.map_or(given, |digits| digits.into_iter().fold(0, append))
     }
 
     /// The time that a lease has left; `None` if it has ended or never existed.
@@ -149,6 +130,72 @@ impl<'a> View<'a> {
     }
 }
 
+/// Read access to the machine, and the caller. Queries and access functions receive it, and a [`Context`]
+/// dereferences to it.
+pub struct View<'a>(SharedView<'a>);
+
+impl<'a> Deref for View<'a> {
+    type Target = SharedView<'a>;
+
+    fn deref(&self) -> &SharedView<'a> {
+        &self.0
+    }
+}
+
+impl<'a> View<'a> {
+    #[inline]
+    pub(super) fn new(view: &crate::View<'a>, store: &Store<'a>) -> View<'a> {
+        View(SharedView::new(view, store))
+    }
+
+    /// The user that made the call. `None` if the cluster has no users, for an anonymous caller, when a
+    /// lease ends, and for a timer or a reply.
+    pub fn user(&self) -> Option<String> {
+        self.place.user()
+    }
+
+    /// Calls `decide`, and returns its result. It is a plain call, so a query that reads its caller there
+    /// runs for each user. To let users share a run, declare an access function: `#[query(access = ..)]`.
+    #[must_use]
+    pub fn check_access(&self, decide: impl Fn() -> bool) -> bool {
+        decide()
+    }
+}
+
+// A path such as `View::time_ms` does not follow `Deref`.
+impl View<'_> {
+    /// See [`SharedView::time_ms`].
+    pub fn time_ms(&self) -> u64 {
+        self.0.time_ms()
+    }
+
+    /// See [`SharedView::now`].
+    #[cfg(feature = "chrono")]
+    pub fn now(&self) -> super::chrono::DateTime<super::chrono::Utc> {
+        self.0.now()
+    }
+
+    /// See [`SharedView::index`].
+    pub fn index(&self) -> u64 {
+        self.0.index()
+    }
+
+    /// See [`SharedView::revision`].
+    pub fn revision(&self) -> u64 {
+        self.0.revision()
+    }
+
+    /// See [`SharedView::remaining`].
+    pub fn remaining(&self, lease: u64) -> Option<Duration> {
+        self.0.remaining(lease)
+    }
+
+    /// See [`SharedView::log`].
+    pub fn log(&self, level: LogLevel, message: &str) {
+        self.0.log(level, message);
+    }
+}
+
 /// Write access to the machine, for commands, tasks and hooks. `E` is the machine's enum of events.
 ///
 /// If the function returns an error or panics, its writes, events, and changes to leases and the outbox are
@@ -172,8 +219,8 @@ impl<'a, E> Context<'a, E> {
     pub(super) fn new(journal: &'a Journal<'a>) -> Context<'a, E> {
         let (change, store) = (&journal.change, &Store { map: journal.map() });
         let Change { host, index, time_ms, revision, .. } = *change;
-        let view = View::new(&crate::View { host, index, time_ms, revision: revision - 1 }, store);
-        let view = View { journal: Some(journal), ..view };
+        let view = SharedView::new(&crate::View { host, index, time_ms, revision: revision - 1 }, store);
+        let view = View(SharedView { journal: Some(journal), ..view });
         Context { view, change: Change { ..*change }, journal, events: PhantomData }
     }
 

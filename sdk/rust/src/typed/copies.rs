@@ -8,7 +8,7 @@ use statehouse_codec::Type;
 
 use super::layout::show_key;
 use super::versions::write_row;
-use super::{AsField, AsKey, Context, DuplicateError, IndexLookup, Key, Table, View};
+use super::{AsField, AsKey, Context, DuplicateError, IndexLookup, Key, SharedView, Table};
 
 /// The latest run of one `get` in a function's source.
 #[derive(Default)]
@@ -51,7 +51,7 @@ impl<T> Deref for Tracked<'_, T> {
 
 impl<K: Key, V: Type> Tracked<'_, Table<K, V>> {
     /// Like [`Table::get`].
-    pub fn get(&self, view: &View, key: impl AsKey<K>) -> Option<V> {
+    pub fn get(&self, view: &SharedView, key: impl AsKey<K>) -> Option<V> {
         self.table.with_key(view, key, |key| {
             let row = view.map().get(key);
             let value = row.as_ref().map(|row| self.table.value(key, row));
@@ -78,7 +78,7 @@ impl<K: Key, V: Type> Tracked<'_, Table<K, V>> {
     }
 
     /// It asks the host for more only if two reads had this key.
-    fn before_write(&self, view: &View, key: impl AsKey<K>, value: &V) {
+    fn before_write(&self, view: &SharedView, key: impl AsKey<K>, value: &V) {
         self.table.with_key(view, key, |key| {
             let has_key = |read: &&RefCell<Read>| RefCell::borrow(read).key == *key;
             if has_key(&self.own) && self.all.iter().filter(has_key).count() > 1 {
@@ -88,7 +88,7 @@ impl<K: Key, V: Type> Tracked<'_, Table<K, V>> {
     }
 
     #[cold]
-    fn check(&self, view: &View, value: &V) {
+    fn check(&self, view: &SharedView, value: &V) {
         let mut own = self.own.borrow_mut();
         if std::mem::replace(&mut own.is_stored, true) {
             return;
@@ -115,7 +115,7 @@ impl<K: Key, V: Type> Tracked<'_, Table<K, V>> {
 
 impl<K: Key, V: Type, F: Type> Tracked<'_, IndexLookup<K, V, (F, ())>> {
     /// Like [`IndexLookup::get`].
-    pub fn get(&self, view: &View, value: impl AsField<F>) -> Option<(K, V)> {
+    pub fn get(&self, view: &SharedView, value: impl AsField<F>) -> Option<(K, V)> {
         let (table, found) = (&self.table.table, self.table.clone().get(view, value));
         let read = found.as_ref().map(|(key, value)| Read {
             key: table.with_key(view, key, |key| key.clone()),

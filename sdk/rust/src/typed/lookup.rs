@@ -10,7 +10,7 @@ use super::layout::KEY_BYTES_MAX;
 use super::pages::PageRequest;
 use super::scan::Scan;
 use super::writes::not_ready;
-use super::{Key, Table, View};
+use super::{Key, SharedView, Table};
 use crate::after_prefix;
 
 /// Begins an [`IndexLookup`] in a table's index with these fields: `by!(LOTS, seller, ends)`. It does not
@@ -186,7 +186,7 @@ impl<K: Key, V: Type, F: Type> IndexLookup<K, V, (F, ())> {
     ///
     /// # Panics
     /// If the index is not unique, or if two rows have had the value since before it became unique.
-    pub fn get(self, view: &View, value: impl AsField<F>) -> Option<(K, V)> {
+    pub fn get(self, view: &SharedView, value: impl AsField<F>) -> Option<(K, V)> {
         let (name, index) = (self.table.layout.name, &self.table.layout.indexes[self.selection.number]);
         let subject = || format!("the index of the table {name} by {}", index.names().join(", "));
         assert!(index.is_unique, "{} is not unique: use `equal(..).iter(..)` instead of `get`", subject());
@@ -216,7 +216,7 @@ impl<K: Key, V: Type, F> IndexLookup<K, V, F> {
     }
 
     /// Iterates over the keys and copies of the rows.
-    pub fn iter<'a>(self, view: &'a View) -> IndexRows<'a, K, V> {
+    pub fn iter<'a>(self, view: &'a SharedView) -> IndexRows<'a, K, V> {
         let IndexLookup { table, selection: Selection { number, is_reversed, .. }, .. } = self;
         let (index, [start, mut end]) = (&table.layout.indexes[number], self.selection.into_span());
         if view.map().get(&index.mark()).is_none() {
@@ -237,7 +237,12 @@ impl<K: Key, V: Type, F> IndexLookup<K, V, F> {
     /// Up to `limit` rows after a cursor, and the next cursor if more rows follow. A cursor is safe in a URL,
     /// and never leads out of the selection. A malformed one, or a limit of 0, refuses the call with code 2.
     /// A page whose cursor also names its end, as those of live lists do, may have twice as many rows.
-    pub fn page(self, view: &View, cursor: Option<String>, limit: u32) -> (Vec<(K, V)>, Option<String>) {
+    pub fn page(
+        self,
+        view: &SharedView,
+        cursor: Option<String>,
+        limit: u32,
+    ) -> (Vec<(K, V)>, Option<String>) {
         let prefix = self.table.layout.indexes[self.selection.number].prefix;
         let Some(request) = PageRequest::new(view, prefix, cursor.as_deref(), limit) else {
             return (Vec::new(), None);

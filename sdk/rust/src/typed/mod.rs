@@ -3,6 +3,7 @@
 //!
 #![doc = include_str!("../../README.md")]
 
+mod access;
 mod context;
 #[cfg(feature = "strict")]
 #[doc(hidden)]
@@ -45,7 +46,9 @@ pub use statehouse_codec::uuid;
 pub use statehouse_codec::value::Type;
 pub use statehouse_macros::{GuestType as Type, Key, machine, remote};
 
-pub use self::context::{Context, EndedLease, NoEvents, View};
+#[cfg(not(target_family = "wasm"))]
+pub use self::access::AccessDenied;
+pub use self::context::{Context, EndedLease, NoEvents, SharedView, View};
 pub use self::key::{AsKey, Key, Prefix};
 pub use self::lookup::{AsField, IndexLookup, IndexRows};
 pub use self::messages::{Call, RemoteCall};

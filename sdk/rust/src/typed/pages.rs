@@ -2,7 +2,7 @@
 
 use statehouse_codec::base64;
 
-use super::View;
+use super::SharedView;
 use super::layout::KEY_BYTES_MAX;
 use super::runtime::bad_call;
 use super::scan::{Scan, successor};
@@ -17,7 +17,7 @@ pub(super) struct PageRequest {
 
 impl PageRequest {
     /// Refuses the call if the cursor is malformed, or the limit is 0.
-    pub fn new(view: &View, prefix: &[u8], cursor: Option<&str>, limit: u32) -> Option<PageRequest> {
+    pub fn new(view: &SharedView, prefix: &[u8], cursor: Option<&str>, limit: u32) -> Option<PageRequest> {
         let cursor = cursor.unwrap_or_default();
         let (after, through) = cursor.split_once('~').unwrap_or((cursor, ""));
         let key_at =

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use statehouse_codec::{Error, Member, Mode, Object, Reader, Shape, Type, Variant, encode_call, words};
 
+pub use super::access::{Decision, check_verdict, decide, verdict};
 pub use super::description::{MaybeTable, NoTable, Task, listed_table};
 pub use super::index::{Index, IndexedField};
 pub use super::interface::{Function, Interface};
@@ -12,9 +13,9 @@ pub use super::key::read_case;
 pub use super::lookup::of_type;
 #[cfg(not(target_family = "wasm"))]
 pub use super::testing::{
-    test_command, test_create, test_events, test_new, test_query, test_upgrade, test_view,
+    test_command, test_create, test_events, test_guarded_query, test_new, test_query, test_upgrade, test_view,
 };
-use super::{Context, RemoteCall, View};
+use super::{Context, RemoteCall, SharedView, View};
 use crate::{Answer, Change, Refusal, Store};
 
 /// The code of a refusal whose message is the JSON of a function's error.
@@ -27,6 +28,8 @@ pub(super) const DUPLICATE: u32 = 3;
 pub(super) const NOT_READY: u32 = 4;
 /// The code of a refusal for a row that has changed since an operator read it.
 pub(super) const CHANGED: u32 = 5;
+/// The code of a refusal for an access function that has returned `false` or `None`.
+pub(super) const ACCESS_DENIED: u32 = 6;
 /// The contract's limit on the message of a refusal.
 const MESSAGE_BYTES_MAX: usize = 4 << 10;
 /// A message quotes at most this much of an unknown name.
@@ -180,9 +183,14 @@ pub fn view<'a>(view: &crate::View<'a>, store: &Store<'a>) -> View<'a> {
     View::new(view, store)
 }
 
+/// The first argument of a query with an access function.
+pub fn shared_view<'a>(view: &crate::View<'a>, store: &Store<'a>) -> SharedView<'a> {
+    SharedView::new(view, store)
+}
+
 /// Returns the refusal that a table has left during a function. It takes the place of the function's result.
 #[inline(always)]
-pub fn check_refusal(view: &View) -> Result<(), Refusal> {
+pub fn check_refusal(view: &SharedView) -> Result<(), Refusal> {
     view.refusal.get().map_or(Ok(()), |pending| Err(pending.refusal.clone()))
 }
 
@@ -202,7 +210,7 @@ pub fn answer<R: Type>(result: &R) -> Answer {
 }
 
 #[cold]
-fn typed_error(json: Vec<u8>) -> Refusal {
+pub(super) fn typed_error(json: Vec<u8>) -> Refusal {
     assert!(
         json.len() <= MESSAGE_BYTES_MAX,
         "the function's error has {} bytes of JSON, the limit is {MESSAGE_BYTES_MAX}: return a smaller one",

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::mem::take;
 use std::rc::Rc;
 
-use super::View;
+use super::SharedView;
 use super::journal::Unvisited;
 use crate::Pair;
 
@@ -14,7 +14,7 @@ const PAGE_ROWS_MAX: u32 = 1_024;
 
 /// The pairs of a span. Each step sees the store as it is then.
 pub(super) struct Scan<'a> {
-    pub view: &'a View<'a>,
+    pub view: &'a SharedView<'a>,
     /// The span of keys that has not been fetched.
     start: Vec<u8>,
     end: Vec<u8>,
@@ -27,7 +27,7 @@ pub(super) struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
-    pub fn new(view: &'a View, start: Vec<u8>, end: Vec<u8>) -> Scan<'a> {
+    pub fn new(view: &'a SharedView, start: Vec<u8>, end: Vec<u8>) -> Scan<'a> {
         let (front, back) = Default::default();
         Scan { view, start, end, front, back, page_rows: FIRST_PAGE_ROWS, unvisited: None }
     }

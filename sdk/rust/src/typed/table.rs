@@ -13,7 +13,7 @@ use super::pages::PageRequest;
 use super::scan::{Scan, successor};
 use super::versions::{Reader, StoredRow, schema_of, write_row};
 use super::writes::{clear, write_or_refuse};
-use super::{AsKey, Context, Key, Prefix, View};
+use super::{AsKey, Context, Key, Prefix, SharedView};
 use crate::after_prefix;
 use crate::host::{Map, declaration};
 
@@ -88,12 +88,12 @@ impl<K: Key, V: Type> Table<K, V> {
     }
 
     /// A copy of a row's value. After changing it, store it with [`set`](Table::set).
-    pub fn get(&self, view: &View, key: impl AsKey<K>) -> Option<V> {
+    pub fn get(&self, view: &SharedView, key: impl AsKey<K>) -> Option<V> {
         self.with_key(view, key, |key| view.map().get(key).map(|json| self.value(key, &json)))
     }
 
     /// Whether a row exists.
-    pub fn contains(&self, view: &View, key: impl AsKey<K>) -> bool {
+    pub fn contains(&self, view: &SharedView, key: impl AsKey<K>) -> bool {
         self.with_key(view, key, |key| view.map().get(key).is_some())
     }
 
@@ -128,13 +128,13 @@ impl<K: Key, V: Type> Table<K, V> {
 
     /// Iterates over the rows in the order of their keys. Narrow the iterator with its methods, and reverse
     /// it with `rev`.
-    pub fn iter<'a>(&self, view: &'a View) -> Rows<'a, K, V> {
+    pub fn iter<'a>(&self, view: &'a SharedView) -> Rows<'a, K, V> {
         self.claim(view);
         Rows { table: Table { ..*self }, scan: Scan::new(view, self.layout.row_key(&[]), self.layout.end()) }
     }
 
     /// Up to `limit` rows after a key, or from the first row on. Pass the last key to get the next page.
-    pub fn page(&self, view: &View, after: Option<K>, limit: u32) -> Vec<(K, V)> {
+    pub fn page(&self, view: &SharedView, after: Option<K>, limit: u32) -> Vec<(K, V)> {
         let mut rows = self.iter(view);
         rows.scan.expect_rows(limit);
         let rows = if let Some(key) = after { rows.after(key) } else { rows };
@@ -163,7 +163,7 @@ impl<K: Key, V: Type> Table<K, V> {
     #[inline(always)]
     pub(super) fn with_key<T>(
         &self,
-        view: &View,
+        view: &SharedView,
         key: impl AsKey<K>,
         then: impl FnOnce(&mut Vec<u8>) -> T,
     ) -> T {
@@ -177,7 +177,7 @@ impl<K: Key, V: Type> Table<K, V> {
 
     /// Lets the test host also find two tables with one name outside the machine's module.
     #[inline(always)]
-    fn claim(&self, _view: &View) {
+    fn claim(&self, _view: &SharedView) {
         #[cfg(not(target_family = "wasm"))]
         _view.map().claim(&self.layout.row_key(&[]), self.layout.declaration);
     }

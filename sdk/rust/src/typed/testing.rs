@@ -8,10 +8,10 @@ use std::sync::Mutex;
 use statehouse_codec::{Mode, Object, Shape, Type, decode, encode_call, encode_object};
 
 use super::migration::{self, MIGRATIONS};
-use super::runtime::{Interface, TYPED_ERROR, check_refusal};
+use super::runtime::{ACCESS_DENIED, Interface, TYPED_ERROR, check_refusal};
 use super::versions::write_row;
 use super::writes::count_key;
-use super::{AsKey, FailedRow, Key, Migration, Table, View, indexing};
+use super::{AccessDenied, AsKey, FailedRow, Key, Migration, Table, View, indexing};
 use crate::{Answer, Event, Refusal, Status, Stored, TestHost};
 
 impl TestHost {
@@ -157,6 +157,17 @@ fn warn_of_undescribed_tables(interface: &Interface, host: &TestHost) {
 
 pub fn test_query<R: Type>(host: &TestHost, name: &str, arguments: impl FnOnce(&mut Object)) -> R {
     result(host.query(&encode_call(name, arguments)))
+}
+
+pub fn test_guarded_query<R: Type>(
+    host: &TestHost,
+    name: &str,
+    arguments: impl FnOnce(&mut Object),
+) -> Result<R, AccessDenied> {
+    match host.query(&encode_call(name, arguments)) {
+        Err(Refusal { code: ACCESS_DENIED, .. }) => Err(AccessDenied),
+        answer => Ok(result(answer)),
+    }
 }
 
 fn checked(interface: &Interface, host: TestHost) -> TestHost {

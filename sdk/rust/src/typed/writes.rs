@@ -10,7 +10,7 @@ use super::journal::Journal;
 use super::layout::{AnyTable, KEY_BYTES_MAX, Layout, NewRow, read_number, reserved_key, write_number};
 use super::runtime::{DUPLICATE, NOT_READY};
 use super::scan::successor;
-use super::{AsKey, Context, Key, Table, View, indexing};
+use super::{AsKey, Context, Key, SharedView, Table, indexing};
 use crate::host::Map;
 use crate::{Refusal, after_prefix};
 
@@ -107,7 +107,7 @@ impl<K: Key, V: Type> Table<K, V> {
     ///
     /// # Panics
     /// If the table lacks `#[table(counted)]`.
-    pub fn count(&self, view: &View) -> u64 {
+    pub fn count(&self, view: &SharedView) -> u64 {
         let Layout { name, stored_name, is_counted, .. } = self.layout;
         assert!(
             is_counted,
@@ -123,7 +123,7 @@ impl<K: Key, V: Type> Table<K, V> {
 /// Writes for a function, which cannot be interrupted. After a violation, it must still find the row that it
 /// has written; the refusal then undoes that.
 #[inline(never)]
-pub(super) fn write_or_refuse(table: &dyn AnyTable, view: &View, key: &[u8], row: Option<NewRow>) {
+pub(super) fn write_or_refuse(table: &dyn AnyTable, view: &SharedView, key: &[u8], row: Option<NewRow>) {
     let journal = view.journal.expect("only a context writes");
     check_alias(table.layout(), journal);
     for checks in [Checks::All, Checks::None] {
