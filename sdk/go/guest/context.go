@@ -21,6 +21,8 @@ type View struct {
 	raised error
 	// isOperator is set during a call by `statehouse table`, and skipsIndexes by WithoutIndexes.
 	isOperator, skipsIndexes bool
+	// sharedQuery names the query whose second part is running.
+	sharedQuery string
 }
 
 // Context is the state that a command or hook reads and changes.
@@ -28,7 +30,7 @@ type Context struct {
 	View
 }
 
-// Reader is a [*View] or a [*Context].
+// Reader is a [*View], a [*SharedView] or a [*Context].
 type Reader interface {
 	view() *View
 }
@@ -48,7 +50,10 @@ func (v *View) Revision() uint64 { return v.position("revision", v.input.Revisio
 
 // User returns the sender of the input. There is none in a cluster without users, for an anonymous caller, when a lease
 // ends, and in timers and replies.
-func (v *View) User() (name string, ok bool) { return v.host.User() }
+func (v *View) User() (name string, ok bool) {
+	v.needCaller("user")
+	return v.host.User()
+}
 
 // Log writes a line of at most 4 KiB to the node's log. An input can write 64 lines.
 func (v *View) Log(message string) { v.host.Log(message) }

@@ -97,6 +97,8 @@ type function struct {
 	role      role
 	signature string
 	handler   reflect.Value
+	// access is nil unless SharedQuery has declared the function.
+	access *accessFunction
 	// A task can have former names, and options for its parameters.
 	formerly []string
 	options  []parameterOptions
@@ -151,6 +153,9 @@ func (f *function) prepare() error {
 		if err == nil && f.role == roleTask {
 			err = f.prepareTask()
 		}
+		if err == nil && f.access != nil {
+			err = f.access.prepare(f)
+		}
 		if err != nil {
 			f.err = errors.New(string(f.role) + " " + f.Name + ": " + err.Error())
 		}
@@ -174,26 +179,50 @@ func (f *function) prepareParameters() error {
 	if strings.TrimSpace(list) != "" {
 		names = strings.Split(list, ",")
 	}
-	if f.handler.Kind() != reflect.Func || f.handler.IsNil() || f.handler.Type().IsVariadic() {
+	if !isFixedFunction(f.handler) {
 		return errors.New("declare it with a function that has a fixed number of parameters")
 	}
-	t, first := f.handler.Type(), reflect.TypeFor[*Context]()
-	if f.role == roleQuery {
-		first = reflect.TypeFor[*View]()
+	if err := f.checkFirstParameters(); err != nil {
+		return err
 	}
-	if t.NumIn() == 0 || t.In(0) != first {
-		return errors.New("the function's first parameter must be a " + first.String())
+	t := f.handler.Type()
+	given, lastGiven := 1, t.In(0).String()
+	if f.access != nil {
+		given, lastGiven = 2, "verdict"
 	}
-	if t.NumIn()-1 != len(names) {
+	if t.NumIn()-given != len(names) {
 		return errors.New("the signature names " + strconv.Itoa(len(names)) + " parameters, but the function has " +
-			strconv.Itoa(t.NumIn()-1) + " after the " + first.String())
+			strconv.Itoa(t.NumIn()-given) + " after the " + lastGiven)
 	}
 	for at, name := range names {
-		f.parameters = append(f.parameters, wit.Parameter{Name: strings.TrimSpace(name), Type: t.In(at + 1)})
+		f.parameters = append(f.parameters, wit.Parameter{Name: strings.TrimSpace(name), Type: t.In(at + given)})
 	}
 	var err error
 	f.Parameters, err = wit.NewParameters(f.parameters)
 	return err
+}
+
+func isFixedFunction(value reflect.Value) bool {
+	return value.Kind() == reflect.Func && !value.IsNil() && !value.Type().IsVariadic()
+}
+
+// checkFirstParameters checks the parameters before the arguments.
+func (f *function) checkFirstParameters() error {
+	t, first, shared := f.handler.Type(), reflect.TypeFor[*Context](), reflect.TypeFor[*SharedView]()
+	if f.access != nil {
+		first = shared
+	} else if f.role == roleQuery {
+		first = reflect.TypeFor[*View]()
+	}
+	switch {
+	case f.access == nil && t.NumIn() > 0 && t.In(0) == shared:
+		return errors.New("only a query that guest.SharedQuery declares has an access function, and takes a " + shared.String())
+	case t.NumIn() == 0 || t.In(0) != first:
+		return errors.New("the function's first parameter must be a " + first.String())
+	case f.access != nil && t.NumIn() == 1:
+		return errors.New("the function's second parameter must take the verdict of its access function")
+	}
+	return nil
 }
 
 func (f *function) prepareResults() error {

@@ -84,6 +84,8 @@ const (
 	CodeDuplicate = 3
 	// CodeIndexNotReady is a use of an index or count that is still being built. The message is text.
 	CodeIndexNotReady = 4
+	// CodeDenied is a query whose access function has returned false or nil. The message is text.
+	CodeDenied = 6
 )
 
 // messageBytesMax is the host's limit on the message of a refusal.
@@ -256,14 +258,17 @@ func (f *function) callIn(frame *frame, ctx *Context, arguments []byte) ([]byte,
 	if frame.values[0] = reflect.ValueOf(ctx); f.role == roleQuery {
 		frame.values[0] = reflect.ValueOf(&ctx.View)
 	}
-	results := f.handler.Call(frame.values)
+	if f.access != nil {
+		return f.access.call(f, frame, ctx)
+	}
+	return f.run(frame, ctx, frame.values)
+}
+
+// run calls the Go function with these values, and encodes its result.
+func (f *function) run(frame *frame, ctx *Context, values []reflect.Value) ([]byte, *Refusal) {
+	results := f.handler.Call(values)
 	if f.Error != nil && !results[len(results)-1].IsNil() {
-		json := must(wit.Append(nil, "error", results[len(results)-1].Elem()))
-		if len(json) > messageBytesMax {
-			panic("the error of " + f.Name + " has " + strconv.Itoa(len(json)) + " bytes of JSON, and the limit is " +
-				strconv.Itoa(messageBytesMax) + ": return less")
-		}
-		return nil, &Refusal{CodeFailure, string(json)}
+		return nil, f.refusalFor(results[len(results)-1].Elem())
 	}
 	ctx.finish()
 	if !f.hasAnswer {
@@ -272,6 +277,16 @@ func (f *function) callIn(frame *frame, ctx *Context, arguments []byte) ([]byte,
 	// The direct codec needs a variable.
 	frame.answer.Set(results[0])
 	return keep(must(wit.Append(takeBuffer(), "answer", frame.answer))), nil
+}
+
+// refusalFor encodes the function's typed error.
+func (f *function) refusalFor(failure reflect.Value) *Refusal {
+	json := must(wit.Append(nil, "error", failure))
+	if len(json) > messageBytesMax {
+		panic("the error of " + f.Name + " has " + strconv.Itoa(len(json)) + " bytes of JSON, and the limit is " +
+			strconv.Itoa(messageBytesMax) + ": return less")
+	}
+	return &Refusal{CodeFailure, string(json)}
 }
 
 // Signature returns the parameters, the answer's type and the error's type of the function that an input calls. The
@@ -295,8 +310,11 @@ func Signature(kind InputKind, name string) (parameters []wit.Parameter, answer,
 // EntryPoints returns the code addresses of the declared functions, by which the test host finds their source.
 func EntryPoints() (entries []uintptr) {
 	for _, f := range machine.functions {
-		if f.prepare() == nil {
-			entries = append(entries, f.handler.Pointer())
+		if f.prepare() != nil {
+			continue
+		}
+		if entries = append(entries, f.handler.Pointer()); f.access != nil {
+			entries = append(entries, f.access.handler.Pointer())
 		}
 	}
 	return entries

@@ -45,6 +45,9 @@ func prepareInstance() {
 		f.idle.Store(f.newFrame())
 		// This fills the cache of layouts that a call by reflection needs.
 		reflect.MakeFunc(f.handler.Type(), nil)
+		if f.access != nil {
+			reflect.MakeFunc(f.access.handler.Type(), nil)
+		}
 	}
 	// The heap gets room for a usual batch, and no collection is due or under way.
 	spare = make([]byte, 512<<10)

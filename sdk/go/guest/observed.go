@@ -3,8 +3,9 @@ package guest
 // Queries whose answers a node may reuse get a blank position, and ask for its parts by reserved keys.
 
 import (
-	"reflect"
+	"math"
 	"strconv"
+	"time"
 )
 
 // observeQuery asks whether the library can take a blank position.
@@ -27,50 +28,28 @@ func (v *View) position(name string, given uint64) uint64 {
 	return given
 }
 
-// isSelfContained reports whether a copy of such a value shares nothing that can change.
-func isSelfContained(t reflect.Type) bool {
-	switch t.Kind() {
-	case reflect.Struct:
-		for i := range t.NumField() {
-			if !isSelfContained(t.Field(i).Type) {
-				return false
-			}
-		}
-		return true
-	case reflect.Array:
-		return isSelfContained(t.Elem())
-	default:
-		return t.Kind() <= reflect.Complex128 || t.Kind() == reflect.String
+// IsBefore reports whether the log's clock is before a time. Unlike a query that calls [View.Time], one that only asks
+// this can be reused until that time.
+func (v *View) IsBefore(end time.Time) bool {
+	endMs := ceilingMs(end)
+	if reply := v.ask("before:" + strconv.FormatUint(endMs, 10)); reply != "" {
+		return reply == "true"
 	}
+	return v.position("time", v.input.TimeMs) < endMs
 }
 
-// AccessCheck declares a function that decides whether the caller has access to a subject. If a query looks at its
-// caller only in one such check, all users with the same verdict share the rest of its run. That needs a subject
-// without pointers, slices and maps, through which the check could change the query's variables.
+// ceilingMs rounds a time up to the log's clock, within the range of that clock.
+func ceilingMs(t time.Time) uint64 {
+	if t.Unix() < 0 {
+		return 0
+	} else if t.Unix() >= math.MaxInt64/1000 {
+		return math.MaxInt64
+	}
+	return uint64(t.Add(time.Millisecond - 1).UnixMilli())
+}
+
+// AccessCheck returns a function that calls decide. That is a plain call, so a query that reads its caller there runs for
+// each user. To let users share a run, declare an access function with [SharedQuery].
 func AccessCheck[S any](decide func(view *View, subject S) bool) func(reader Reader, subject S) bool {
-	// A closure could assign to a query's variables, which a shared run would miss.
-	if machine.isRunning() {
-		panic("AccessCheck is called during an input: declare the check as a package variable")
-	}
-	if !isSelfContained(reflect.TypeFor[S]()) {
-		return func(reader Reader, subject S) bool {
-			// The node logs a check that begins and reports no verdict.
-			reader.view().ask("check")
-			return decide(reader.view(), subject)
-		}
-	}
-	return func(reader Reader, subject S) bool {
-		view := reader.view()
-		known := view.ask("check")
-		if known == "allowed" || known == "denied" {
-			return known == "allowed"
-		}
-		isAllowed := decide(view, subject)
-		if known == "report" && isAllowed {
-			view.ask("allowed")
-		} else if known == "report" {
-			view.ask("denied")
-		}
-		return isAllowed
-	}
+	return func(reader Reader, subject S) bool { return decide(reader.view(), subject) }
 }

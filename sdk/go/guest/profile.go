@@ -8,7 +8,8 @@ type Profile interface {
 	CallerClaims() string
 }
 
-func (v *View) profile() Profile {
+func (v *View) profile(part string) Profile {
+	v.needCaller(part)
 	profile, ok := v.host.(Profile)
 	if !ok {
 		panic("the project's bindings lack the interface profile: run `statehouse module update`")
@@ -17,11 +18,11 @@ func (v *View) profile() Profile {
 }
 
 // Roles returns the names of the caller's roles, sorted. The end of a lease, a timer and a reply have none.
-func (v *View) Roles() []string { return v.profile().CallerRoles() }
+func (v *View) Roles() []string { return v.profile("roles").CallerRoles() }
 
 // Claims returns the claims of an end user's token that the operator has listed, as a JSON object. It is {} for all other
 // callers.
-func (v *View) Claims() string { return v.profile().CallerClaims() }
+func (v *View) Claims() string { return v.profile("claims").CallerClaims() }
 
 // Claim returns one of the caller's claims, unless it is absent or null. It panics if the claim has another type.
 //

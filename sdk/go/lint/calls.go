@@ -11,7 +11,7 @@ import (
 
 // readers has the methods of tables, indexes and contexts that change nothing.
 const readers = "Get Contains All Scan Page Paginate First Count " +
-	"Time Index Revision User Roles Claims Log PreviousModule Remaining Sender Timer Outcome"
+	"Time IsBefore Shared Index Revision User Roles Claims Log PreviousModule Remaining Sender Timer Outcome"
 
 func (s *source) checkInnerCalls(declarations []declaration) {
 	seen := map[ast.Node]bool{}

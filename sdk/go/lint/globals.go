@@ -37,7 +37,8 @@ func (s *source) globals(declarations []declaration) map[string]Global {
 				}
 			}
 		}
-		if global.HoldsState || global.Name != "" && !usesChance {
+		// The two parts of a query have one name.
+		if global.HoldsState || global.Name != "" && !usesChance && !found[d.name].HoldsState {
 			found[d.name] = global
 		}
 	}
@@ -125,7 +126,9 @@ func (s *source) isReset(place ast.Expr) bool {
 
 // comesFromHost reports whether a value is computed with a context or a view, as a row is.
 func (s *source) comesFromHost(value ast.Expr) bool {
-	return s.dependsOn(value, func(e ast.Expr) bool { return s.isContext(e) || s.guestName(s.declaredType(e)) == "View" })
+	return s.dependsOn(value, func(e ast.Expr) bool {
+		return s.isContext(e) || isAmong(s.guestName(s.declaredType(e)), "View SharedView")
+	})
 }
 
 // dependsOn reports whether a part of a value matches, or a part of the first values of its local variables.

@@ -54,6 +54,8 @@ type declaration struct {
 	call       *ast.CallExpr
 	// function is an *ast.FuncDecl or an *ast.FuncLit.
 	function ast.Node
+	// takesVerdict marks the second part of a query with an access function.
+	takesVerdict bool
 }
 
 // parse reads the package in a folder, with those of its test files that are named.
@@ -95,7 +97,6 @@ func Check(folder string, testFiles ...string) (Report, error) {
 	s.checkInnerCalls(declarations)
 	s.checkRows(declarations)
 	s.checkOverwrites(declarations)
-	s.checkAccessChecks(folder)
 	return Report{s.mistakes, s.globals(declarations)}, nil
 }
 
@@ -151,17 +152,29 @@ func (s *source) declarations() (found []declaration) {
 		case d.role == "OnLeaseEnd" && len(call.Args) == 1:
 			d.name, d.function = d.role, s.function(call.Args[0])
 		case isAmong(d.role, "Command Query Hook Task") && len(call.Args) > 1:
-			name, list, _ := strings.Cut(stringOf(call.Args[0]), "(")
-			d.parameters = strings.FieldsFunc(list, func(c rune) bool { return strings.ContainsRune(", \t\n)", c) })
-			if d.name, d.function = strings.TrimSpace(name), s.function(call.Args[1]); d.role == "Hook" {
+			d.name, d.parameters = splitSignature(call.Args[0])
+			if d.function = s.function(call.Args[1]); d.role == "Hook" {
 				d.name = "hook " + d.name
 			}
+		case d.role == "SharedQuery" && len(call.Args) > 2:
+			// Each part counts as a query.
+			d.role = "Query"
+			d.name, d.parameters = splitSignature(call.Args[0])
+			if d.function = s.function(call.Args[1]); d.function != nil {
+				found = append(found, d)
+			}
+			d.function, d.takesVerdict = s.function(call.Args[2]), true
 		}
 		if d.function != nil {
 			found = append(found, d)
 		}
 	}
 	return found
+}
+
+func splitSignature(signature ast.Expr) (name string, parameters []string) {
+	name, list, _ := strings.Cut(stringOf(signature), "(")
+	return strings.TrimSpace(name), strings.FieldsFunc(list, func(c rune) bool { return strings.ContainsRune(", \t\n)", c) })
 }
 
 // checkParameters refuses a name that the signature and the function have at different positions.
@@ -171,6 +184,9 @@ func (s *source) checkParameters(d declaration) {
 		for _, name := range field.Names {
 			own = append(own, name.Name)
 		}
+	}
+	if d.takesVerdict && len(own) > 1 {
+		own = slices.Delete(own, 1, 2)
 	}
 	if len(own) != len(d.parameters)+1 {
 		return

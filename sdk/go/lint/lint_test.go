@@ -1,7 +1,6 @@
 package lint_test
 
 import (
-	"errors"
 	"maps"
 	"os"
 	"path/filepath"
@@ -220,55 +219,21 @@ func TestRowsOfAnIndexAreCheckedToo(t *testing.T) {
 	})
 }
 
-func TestAnAccessCheckUsesNoVariableThatCanChange(t *testing.T) {
-	const more = `}; var current, other = Row{}, &Row{}; var admin atomic.Bool; var limit = 5
-		var rights = map[int][]int{1: {2}}
-		var ranks, gone, name = map[string]int{"a": 1}, map[int]int{1: 1}, regexp.MustCompile("a")
-		func session() *Row { return other }; func (r Row) note() { last = 1 }; func clean() { delete(gone, 1) `
-	bodies := map[string]bool{}
-	for body, isWrong := range map[string]bool{
-		"if n > 0 { last = n }":         true,
-		"cache[n]++":                    true,
-		"_ = gone[n]":                   true,
-		"current.add()":                 true,
-		"session().N = n":               true,
-		"load(other)":                   true,
-		"Row{}.note()":                  true,
-		"admin.Store(true)":             true,
-		"target = n":                    true,
-		"r := ranks; r[\"a\"]++":        true,
-		"load(ranks)":                   true,
-		"r := rights[n]; r[0]++":        true,
-		"_ = rights[n][0] + len(ranks)": false,
-		"for range rights[n] {}":        false,
-		"last := ranks[\"a\"]; last++":  false,
-		"name.MatchString(\"\")":        false,
-		"r := Row{last: 1}; r.last++":   false,
-		"byN.Get(view, limit+sourceID)": false,
-		"rows.Contains(view, n)":        false,
-	} {
-		bodies["guest.AccessCheck(func(view *guest.View, n int) bool { "+body+"; return true })"+more] = isWrong
+func TestBothPartsOfASharedQueryAreChecked(t *testing.T) {
+	declare := func(access, rest string) string {
+		return `guest.SharedQuery("q(a, b)", func(_ *guest.View, ` + access + `, func(_ *guest.SharedView, ` + rest + `, "")`
 	}
-	wantMistakes(t, "an access check uses the variable", bodies)
-}
-
-func TestAnAccessCheckIsFollowedIntoOtherPackagesOfItsModule(t *testing.T) {
-	for function, want := range map[string]int{"auth.Load": 1, "auth.User{}.Note": 1, "auth.Pure": 0} {
-		root := t.TempDir()
-		for name, text := range map[string]string{
-			"go.mod": "module \"shop\" // a comment\r\n",
-			"auth/auth.go": `package auth; var role string; type User struct{}
-				func Load() { role = "a" }; func (User) Note() { Load() }; func Pure() {}`,
-			"machine/machine.go": `package machine; import ("shop/auth"; "statehouse.invalid/sdk/guest")
-				var check = guest.AccessCheck(func(*guest.View, int) bool { ` + function + `(); return true })`,
-		} {
-			file := filepath.Join(root, name)
-			if err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), os.WriteFile(file, []byte(text), 0o600)); err != nil {
-				t.Fatal(err)
-			}
-		}
-		if report, err := lint.Check(filepath.Join(root, "machine")); err != nil || len(report.Mistakes) != want {
-			t.Errorf("%s: got %q, %v", function, report.Mistakes, err)
+	wantMistakes(t, "q: the argument a would go to the parameter b", map[string]bool{
+		declare("a, b int) bool {}", "ok bool, a, b int) {}"): false,
+		declare("b, a int) bool {}", "ok bool, a, b int) {}"): true,
+		declare("a, b int) bool {}", "ok bool, b, a int) {}"): true,
+	})
+	for _, body := range []string{
+		declare("a, b int) bool { last = a }", "ok bool, a, b int) { cache[1] = 1 }"),
+		declare("a, b int) bool {}", "ok bool, a, b int) { last = a }"),
+	} {
+		if got := check(t, "f(a, b)", body).Globals["q"]; got != (lint.Global{Name: "last", HoldsState: true}) {
+			t.Errorf("%s: got %v", body, got)
 		}
 	}
 }

@@ -63,15 +63,15 @@ func (h *Host) globalOf(input guest.Input) (name string, global lint.Global, ok 
 func (c *call) handle(input guest.Input) (answer []byte, refusal *guest.Refusal, finding string) {
 	name, global, ok := c.host.globalOf(input)
 	if !ok {
-		answer, refusal = guest.Handle(c, input)
+		answer, refusal = c.handleParts(input)
 		return answer, refusal, ""
 	}
 	trial := &call{state: c.state, host: c.host, kind: c.kind, fired: c.fired, isTrial: true}
 	first := func() string {
 		defer trial.finish(false)
-		return fmt.Sprint(guest.Handle(trial, input))
+		return fmt.Sprint(trial.handleParts(input))
 	}()
-	answer, refusal = guest.Handle(c, input)
+	answer, refusal = c.handleParts(input)
 	if global.HoldsState {
 		finding = name + " keeps state in the global " + global.Name
 	} else if first != fmt.Sprint(answer, refusal) || trial.digest != c.digest {

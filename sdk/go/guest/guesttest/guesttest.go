@@ -90,7 +90,12 @@ func (h *Host) Upgrade(previous string, arguments ...any) Outcome {
 // WantRefusal applies a command, and ends the test unless it is refused with a code such as guest.CodeDuplicate.
 func (h *Host) WantRefusal(code uint32, name string, arguments ...any) {
 	h.t.Helper()
-	input, _, _ := h.encode(guest.Input{Kind: guest.InputCommand}, name, arguments)
+	h.wantRefusal(guest.InputCommand, code, name, arguments)
+}
+
+func (h *Host) wantRefusal(kind guest.InputKind, code uint32, name string, arguments []any) {
+	h.t.Helper()
+	input, _, _ := h.encode(guest.Input{Kind: kind}, name, arguments)
 	answer, err := h.Send(input)
 	if refusal, ok := err.(*guest.Refusal); !ok || refusal.Code != code {
 		h.t.Fatalf("%s: got the answer %#q and the error %v, want a refusal with code %d", name, answer, err, code)
@@ -103,7 +108,7 @@ func (h *Host) Command(name string, arguments ...any) Outcome {
 	return h.call(guest.Input{Kind: guest.InputCommand}, name, arguments)
 }
 
-// Query runs a query. Bad arguments and crashes end the test.
+// Query runs a query. Bad arguments, denied access and crashes end the test.
 func (h *Host) Query(name string, arguments ...any) Outcome {
 	h.t.Helper()
 	return h.call(guest.Input{Kind: guest.InputQuery}, name, arguments)

@@ -95,6 +95,8 @@ type call struct {
 	kind guest.InputKind
 	// fired is the timer or reply whose command this is.
 	fired *Entry
+	// granted is the verdict of a query's access function. verdict is the same during the second part.
+	granted, verdict []byte
 	// unknownRead is the mistake of reading a row that a replay file lacks. The machine cannot recover from it.
 	unknownRead string
 	// isTrial marks a run that is always undone. digest sums up a run's calls of the host.

@@ -1,6 +1,6 @@
 package readme
 
-// Tests the orders in the library's README, which ../run extracts.
+// Tests the orders and the access function in the library's README, which ../run extracts.
 
 import (
 	"testing"
@@ -35,4 +35,14 @@ func TestAnUncertainOrLatePaymentIsRefunded(t *testing.T) {
 			t.Errorf("%v after %v: the outbox has %q, want %q", each.status, each.delay, targets, each.want)
 		}
 	}
+}
+
+func TestAMemberReadsTheMenuUntilTheMembershipEnds(t *testing.T) {
+	host := guesttest.New(t)
+	host.Run(func(ctx *guest.Context) { members.Set(ctx, "ann", Member{7, "guest", ctx.Time().Add(time.Minute)}) })
+	host.User = "ann"
+	host.Query("menu", 7).Want([]string{"dishes"})
+	host.WantDenied("menu", 8)
+	host.Advance(time.Minute)
+	host.WantDenied("menu", 7)
 }

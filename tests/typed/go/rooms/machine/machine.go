@@ -27,7 +27,7 @@ var (
 		return ok && joined == room
 	})
 
-	// The build does not look into other libraries, so the node must notice this write.
+	// The queries depend on the writes of these two checks.
 	replaced = guest.AccessCheck(func(_ *guest.View, text string) bool {
 		errors.ErrUnsupported = errors.New(text)
 		return true
@@ -45,7 +45,13 @@ func init() {
 	}, "")
 	guest.Command("join(room, user)", func(ctx *guest.Context, room uint32, user string) { members.Set(ctx, user, room) }, "")
 	guest.Command("leave(room, user)", func(ctx *guest.Context, _ uint32, user string) { members.Delete(ctx, user) }, "")
-	guest.Query("private(room, limit)", private, "")
+	guest.SharedQuery("private(room, limit)", admit, private, "")
+	guest.Query("checked(room, limit)", func(view *guest.View, room, limit uint32) ([]string, *Failure) {
+		if !isMember(view, room) {
+			return nil, &Failure{MembersOnly: &room}
+		}
+		return private(view.Shared(), true, room, limit)
+	}, "")
 	guest.Query("impure()", func(view *guest.View) bool {
 		return replaced(view, "x") && errors.ErrUnsupported.Error() == "x"
 	}, "")
@@ -56,10 +62,14 @@ func init() {
 	guest.Query("volatile(source)", volatile, "")
 }
 
-func private(view *guest.View, room, limit uint32) (texts []string, failure *Failure) {
+func admit(view *guest.View, room, _ uint32) (bool, *Failure) {
 	if !isMember(view, room) {
-		return nil, &Failure{MembersOnly: &room}
+		return false, &Failure{MembersOnly: &room}
 	}
+	return true, nil
+}
+
+func private(view *guest.SharedView, _ bool, room, limit uint32) (texts []string, failure *Failure) {
 	for key, text := range messages.All(view) {
 		if uint32(key>>32) == room {
 			texts = append(texts, text)

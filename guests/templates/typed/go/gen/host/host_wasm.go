@@ -2,6 +2,7 @@
 package host
 
 import (
+	access "example.com/machine-name/gen/statehouse_machine_access"
 	events "example.com/machine-name/gen/statehouse_machine_events"
 	identity "example.com/machine-name/gen/statehouse_machine_identity"
 	leases "example.com/machine-name/gen/statehouse_machine_leases"
@@ -53,7 +54,7 @@ func handle(input guest.Input) Answer {
 	return witTypes.Ok[[]byte, types.Refusal](answer)
 }
 
-// imports implements guest.Host, guest.Spans, guest.Messages, guest.Profile and guest.Requests.
+// imports implements guest.Host, guest.Spans, guest.Access, guest.Messages, guest.Profile and guest.Requests.
 type imports struct{ store.Direct }
 
 var _ guest.Messages = &imports{}
@@ -70,6 +71,13 @@ func (*imports) Log(message string)                 { log.Write(log.Level_Info, 
 func (*imports) User() (string, bool) {
 	name := identity.User()
 	return name.SomeOr(""), name.IsSome()
+}
+
+func (*imports) GrantAccess(verdict []byte) { access.GrantAccess(verdict) }
+
+func (*imports) CurrentVerdict() ([]byte, bool) {
+	verdict := access.CurrentVerdict()
+	return verdict.SomeOr(nil), verdict.IsSome()
 }
 
 func (*imports) CallerRoles() []string { return profile.Roles() }
