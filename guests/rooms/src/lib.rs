@@ -11,6 +11,10 @@ const MESSAGES: Table<(u32, u32), String> = Table::new("messages");
 /// The end of each membership, if it has one.
 const MEMBERS: Table<(u32, String), Option<u64>> = Table::new("members");
 
+fn page(view: &SharedView, room: u32, limit: u32) -> Vec<String> {
+    MESSAGES.iter(view).prefix(room).rev().take(limit as usize).map(|(_, text)| text).collect()
+}
+
 /// Whether the caller is a member. It reads the time if the membership has an end.
 fn is_member(view: &View, room: u32) -> bool {
     let membership = MEMBERS.get(view, (room, view.user().unwrap_or_default()));
@@ -82,20 +86,20 @@ pub mod rooms {
 
     /// The latest messages, for anyone.
     #[query]
-    fn public(view: &SharedView, room: u32, limit: u32) -> Vec<String> {
-        MESSAGES.iter(view).prefix(room).rev().take(limit as usize).map(|(_, text)| text).collect()
+    fn public(view: &View, room: u32, limit: u32) -> Vec<String> {
+        page(view, room, limit)
     }
 
     /// The same for members.
     #[query(access = |view, room, _| members_only(is_member_until_end(view, room)))]
     fn private(view: &SharedView, _: bool, room: u32, limit: u32) -> Result<Vec<String>, String> {
-        Ok(public(view, room, limit))
+        Ok(page(view, room, limit))
     }
 
     /// The same with an access function that reads the time.
     #[query(access = |view, room, _| members_only(is_member(view, room)))]
     fn timed(view: &SharedView, _: bool, room: u32, limit: u32) -> Result<Vec<String>, String> {
-        Ok(public(view, room, limit))
+        Ok(page(view, room, limit))
     }
 
     /// The same with a plain access check.
@@ -104,19 +108,19 @@ pub mod rooms {
         if !view.check_access(|| is_member(view, room)) {
             return Err("members only".into());
         }
-        Ok(public(view, room, limit))
+        Ok(page(view, room, limit))
     }
 
     /// The same without an access check.
     #[query]
     fn unshared(view: &View, room: u32, limit: u32) -> Result<Vec<String>, String> {
-        if is_member(view, room) { Ok(public(view, room, limit)) } else { Err("members only".into()) }
+        if is_member(view, room) { Ok(page(view, room, limit)) } else { Err("members only".into()) }
     }
 
     /// The verdict, and then the latest messages. Members of room 9 are staff, and other members are guests.
     #[query(access = tier)]
     fn tiered(view: &SharedView, tier: String, room: u32, limit: u32) -> Vec<String> {
-        [vec![tier], public(view, room, limit)].concat()
+        [vec![tier], page(view, room, limit)].concat()
     }
 
     /// Asks for the user after its access function, which traps.
@@ -163,7 +167,7 @@ pub mod rooms {
     #[query]
     fn remembered(view: &View) -> Vec<String> {
         static LATEST: OnceLock<Vec<String>> = OnceLock::new();
-        LATEST.get_or_init(|| public(view, 0, 1)).clone()
+        LATEST.get_or_init(|| page(view, 0, 1)).clone()
     }
 
     #[query]

@@ -334,16 +334,14 @@ pub fn result_type(signature: &Signature) -> Type {
 
 /// Checks the first parameter, and returns the `E` of `&Context<E>`.
 fn context_event(role: Role, has_access: bool, signature: &Signature) -> Result<Option<Type>> {
-    let (expected, message): (&[&str], _) = match role {
+    let (expected, message) = match role {
         Role::Query if has_access => (
-            &["SharedView"],
+            "SharedView",
             "the first parameter of a query with an access function must be `&SharedView`, which has no \
              caller: return the user, role or claim that the query needs from the access function",
         ),
-        Role::Query => {
-            (&["View", "SharedView"], "the first parameter of a query must be `&View`: a query cannot write")
-        }
-        _ => (&["Context"], "the first parameter must be `&Context`, or `&Context<Event>` to emit events"),
+        Role::Query => ("View", "the first parameter of a query must be `&View`: a query cannot write"),
+        _ => ("Context", "the first parameter must be `&Context`, or `&Context<Event>` to emit events"),
     };
     let first = signature.inputs.first();
     if let Some(FnArg::Typed(first)) = first
@@ -351,8 +349,15 @@ fn context_event(role: Role, has_access: bool, signature: &Signature) -> Result<
         && reference.mutability.is_none()
         && let Type::Path(path) = ungrouped(&reference.elem)
         && let Some(last) = path.path.segments.last()
-        && expected.iter().any(|name| last.ident == name)
     {
+        // Otherwise a forgotten access function would let clients pass the verdict as an argument.
+        if expected == "View" && last.ident == "SharedView" {
+            let message = "this query takes a `&SharedView`, but has no access function: write \
+                           `#[query(access = FUNCTION)]`, or take a `&View`";
+            return Err(Error::new_spanned(first, message));
+        } else if last.ident != expected {
+            return Err(Error::new_spanned(first, message));
+        }
         let PathArguments::AngleBracketed(generics) = &last.arguments else { return Ok(None) };
         return Ok(generics.args.iter().find_map(|argument| match argument {
             GenericArgument::Type(event) => Some(event.clone()),
