@@ -84,10 +84,6 @@ static int report_position(JSContext *, void *) {
     return 0;
 }
 
-static JSValue fingerprint(JSContext *, JSValue, int count, JSValue *arguments) {
-    return fingerprint_of(js, source_files, source_runs, count, arguments);
-}
-
 // Takes the pending exception, as a rejected promise.
 static JSValue take_exception(void) {
     JSValue error = JS_GetException(js), promise = JS_NewSettledPromise(js, true, error);
@@ -191,9 +187,7 @@ static void start_engine(void) {
     for (size_t at = 0; at < COUNT(tags); at++) tags[at] = JS_NewAtomString(js, names[at]);
     prepare_records();
     add_modules();
-    JSValue codec = add_codec();
-    add_rows(codec);
-    JS_SetPropertyStr(js, codec, "fingerprint", JS_NewCFunction(js, fingerprint, "", 1));
+    add_rows(add_codec());
 }
 
 // Runs the top level of the bundle. Returns whether that succeeded.

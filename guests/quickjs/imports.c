@@ -164,6 +164,16 @@ static JSValue claims(JSValue *) {
     return take_text(json);
 }
 
+static JSValue grant_access(JSValue *arguments) {
+    statehouse_machine_access_grant_access(LIST(0));
+    return JS_UNDEFINED;
+}
+
+static JSValue current_verdict(JSValue *) {
+    Bytes verdict;
+    return statehouse_machine_access_current_verdict(&verdict) ? take_bytes(verdict) : JS_UNDEFINED;
+}
+
 static JSValue schedule(JSValue *arguments) {
     uint64_t id;
     uint8_t failure;
@@ -296,6 +306,8 @@ static const NativeFunction FUNCTIONS[] = {
     {INTERFACE("identity"), "user", user, {}},
     {INTERFACE("profile"), "roles", roles, {}},
     {INTERFACE("profile"), "claims", claims, {}},
+    {INTERFACE("access"), "grantAccess", grant_access, {BYTES}},
+    {INTERFACE("access"), "currentVerdict", current_verdict, {}},
     {INTERFACE("messages"), "schedule", schedule, {BYTES, U64, U64}},
     {INTERFACE("messages"), "cancel", cancel, {U64}},
     {INTERFACE("messages"), "send", send, {TEXT, BYTES, OPTIONAL_BYTES}},

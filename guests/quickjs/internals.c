@@ -4,7 +4,6 @@
 
 #include "internals.h"
 #include "stack.c"
-#include "fingerprint.c"
 
 bool characters_of(JSContext *context, JSValue value, Characters *characters) {
     if (JS_VALUE_GET_TAG(value) == JS_TAG_STRING_ROPE) {

@@ -35,9 +35,6 @@ JSValue *time_of(JSValue date);
 // Writes a line for each running function that fits, and returns the length. `files` and `runs` are the
 // `Origins` of `crash.js`.
 size_t write_stack(JSContext *context, JSValue files, JSValue runs, char *text, size_t room);
-// Returns a number that changes with anything that these values refer to, outside the folder of the calling
-// script. Returns `undefined` if that folder is unknown.
-JSValue fingerprint_of(JSContext *context, JSValue files, JSValue runs, int count, JSValue *values);
 
 // Returns an empty `Map`.
 JSValue new_map(JSContext *context);

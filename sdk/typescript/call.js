@@ -12,6 +12,7 @@
  * @property {HostMessages} [messages] Absent in a component that does not use it.
  * @property {{roles(): string[], claims(): string}} [profile] Likewise.
  * @property {HostRequests} [requests] Likewise.
+ * @property {{grantAccess(verdict: Uint8Array): void, currentVerdict(): Uint8Array | undefined}} [access] Likewise.
  * @property {<T>(run: () => T) => T} [later] Only in the test host: runs a function with a later clock.
  */
 

@@ -1,5 +1,6 @@
 // Turns the exports of a machine's module into the `behavior` of `wit/machine.wit`.
 
+import { withAccess } from "./access.js";
 import { enter, reading, writing } from "./call.js";
 import { checkChanges } from "./changes.js";
 import { checkType, encodeOutput, isObject, t, u64, witName } from "./codec.js";
@@ -10,7 +11,7 @@ import { DUPLICATE, fromUtf8, isJsonObject, parse, show, toUtf8 } from "./json.j
 import * as messages from "./messages.js";
 import * as migration from "./migration.js";
 import { accelerate, binaryOf, callsPlan, planOf, textOf } from "./native.js";
-import { ASKED_POSITION, OBSERVE } from "./observed.js";
+import { ASKED_POSITION, OBSERVE, isBefore } from "./observed.js";
 import * as operator from "./operator.js";
 import { profileFor } from "./profile.js";
 import { Registry } from "./registry.js";
@@ -40,6 +41,7 @@ import { toWit } from "./wit.js";
  * @property {(args: unknown, context: unknown) => unknown} run
  * @property {(answer: unknown) => string | Uint8Array} encodeAnswer
  * @property {string[]} [formerNames] Only a task has them.
+ * @property {boolean} [hasAccess] Whether it is a query with an access function.
  */
 
 const MESSAGE_BYTES_MAX = 4096;
@@ -203,6 +205,15 @@ export class Context {
   }
 
   /**
+   * Whether the log's clock is before a time. A node may reuse a query's answer until then, but never after a use
+   * of `time`.
+   * @param {Date | number | bigint} time A number counts milliseconds since the Unix epoch.
+   */
+  isBefore(time) {
+    return isBefore(u64(time instanceof Date ? Math.max(time.getTime(), 0) : time, "isBefore: time"));
+  }
+
+  /**
    * Sets a timer that makes a call after a delay.
    * @param {number | bigint} delayMs
    * @param {LocalCall} call
@@ -323,17 +334,37 @@ function failure(error, { name, throws }) {
 
 /**
  * @param {string} name
- * @param {Declaration} declaration
- * @returns {Handler}
+ * @param {any} run
+ * @returns {Handler["run"]}
  */
-function handlerOf(name, { kind, options, run }) {
-  const signature = new Signature(name, options);
-  for (const { key, type } of signature.parameters)
-    checkType(type, `${name}: args: ${key}`, false, kind === "task");
+function checkFunction(name, run) {
   if (typeof run !== "function") throw new TypeError(`${name}: expected a function, found ${show(run)}`);
   if (run[Symbol.toStringTag] === "AsyncFunction") {
     throw new TypeError(`${name}: a machine never waits, so remove \`async\``);
   }
+  return run;
+}
+
+/**
+ * @param {string} name
+ * @param {Omit<Declaration, "order">} declaration
+ * @returns {Handler}
+ */
+function handlerOf(name, { kind, options, run }) {
+  if (isObject(options) && "access" in options) {
+    const { access, ...others } = options;
+    if (kind !== "query") {
+      throw new TypeError(`${name}: only a query has an \`access\` function: check the caller in its body`);
+    }
+    return withAccess(
+      handlerOf(name, { kind, options: others, run }),
+      checkFunction(`${name}: access`, access),
+    );
+  }
+  const signature = new Signature(name, options);
+  for (const { key, type } of signature.parameters)
+    checkType(type, `${name}: args: ${key}`, false, kind === "task");
+  checkFunction(name, run);
   const general = encodeAnswer.bind(undefined, signature);
   return { signature, run, encodeAnswer: accelerate("writeAnswer", planOf(signature.returns), "", general) };
 }

@@ -1,7 +1,8 @@
 // The library for machines. A machine is a module that exports its commands, queries, tasks, hooks and events.
 
+import { calledWithVerdict, checkImport } from "./access.js";
 import { current, writing } from "./call.js";
-import { encodeOutput, t } from "./codec.js";
+import { encodeOutput, isObject, t } from "./codec.js";
 import { Machine, declarations, keyBytes } from "./dispatch.js";
 import { atomically } from "./journal.js";
 import { toUtf8 } from "./json.js";
@@ -36,8 +37,29 @@ export { accessCheck } from "./observed.js";
 /** @typedef {import("./requests.js").RequestOptions} RequestOptions */
 
 /**
- * @typedef {Pick<Context, "time" | "index" | "revision" | "user" | "roles" | "claims">
+ * @typedef {Pick<Context, "time" | "index" | "revision" | "isBefore" | "user" | "roles" | "claims">
  *   & {leases: Pick<Context["leases"], "remaining">}} QueryContext
+ */
+
+/**
+ * The context of a query with an access function. It has that function's result, the verdict, instead of the caller.
+ * @template V
+ * @typedef {Omit<QueryContext, "user" | "roles" | "claims"> & {readonly access: V}} SharedContext
+ */
+
+/**
+ * The results of an access function that grant access.
+ * @template V
+ * @typedef {Exclude<V, false | null | undefined | void>} Granted
+ */
+
+/**
+ * A query with an access function. Its `run` does not call that function, but takes the verdict.
+ * @template A
+ * @template R
+ * @template V
+ * @typedef {{readonly run: (args: A, context: Omit<SharedContext<V>, "access">,
+ *   verdict: V | false | null | undefined) => R}} SharedQuery
  */
 
 /**
@@ -152,14 +174,24 @@ export function remote(name, options) {
 
 /**
  * Declares a query, which has the name of its export and cannot change the machine.
+ *
+ * The option `access` gets the caller, and returns a verdict of at most 1 KiB of JSON. `false`, `null` and
+ * `undefined` refuse the call. `run` then gets `context.access` instead of the caller, in another instance, so all
+ * callers with an equal verdict share it.
  * @template {Fields} [F={}]
  * @template [R=void]
- * @param {SignatureOptions<F, R>} options
- * @param {NoInfer<(args: RecordOf<F>, context: QueryContext) => R>} run
- * @returns {MachineFunction<RecordOf<F>, R, QueryContext>}
+ * @template [V=never]
+ * @param {SignatureOptions<F, R> & {access?: (args: NoInfer<RecordOf<F>>, context: QueryContext) => V}} options
+ * @param {NoInfer<(args: RecordOf<F>,
+ *   context: [V] extends [never] ? QueryContext : SharedContext<Granted<V>>) => R>} run
+ * @returns {[V] extends [never]
+ *   ? MachineFunction<RecordOf<F>, R, QueryContext>
+ *   : SharedQuery<RecordOf<F>, R, Granted<V>>}
  */
 export function query(options, run) {
-  return declare("query", { run }, options, run);
+  /** @type {any} */
+  const callee = isObject(options) && "access" in options ? calledWithVerdict(run) : { run };
+  return declare("query", callee, options, run);
 }
 
 /**
@@ -250,6 +282,7 @@ export function connect(module, imports) {
     }
   }
   machine.tables.complete([...declaredTables.values()]);
+  checkImport(machine.queries.values(), "access" in imports);
   const host = hostOf(imports);
   return {
     apply: machine.apply.bind(machine, host),

@@ -30,7 +30,6 @@ import { fromBinary, fromUtf8, textToBinary, toBinary } from "./json.js";
  * @property {(binary: string) => Uint8Array} toArray
  * @property {(fields: Plan, indexPrefix: string, values: Plan, rowPrefix: string, tag: string) =>
  *   (entry: string) => any} [entryReader] The engine of 0.4.0 lacks it.
- * @property {(...values: unknown[]) => number | undefined} [fingerprint] The same.
  * @property {Store} store
  * @property {Host["events"]} events
  */
@@ -50,13 +49,6 @@ export const accelerate = native?.accelerate ?? ((_operation, _plan, _prefix, ge
  * `null` if the row needs the general codec or no longer has that entry.
  */
 export const entryReader = native?.entryReader ?? (() => () => null);
-
-/**
- * Returns a number that changes with any variable or object that its arguments refer to, outside this library.
- * Its result is `undefined` if the engine cannot tell.
- * @type {NonNullable<Native["fingerprint"]>}
- */
-export const fingerprint = native?.fingerprint ?? (() => undefined);
 
 /** @type {WeakMap<AnyType, Plan>} */
 const plans = new WeakMap();

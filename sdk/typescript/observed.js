@@ -1,8 +1,8 @@
 // Queries whose answers a node may reuse. They get a blank position, and ask for its parts by reserved keys.
 
-import { current } from "./call.js";
+import { current, reading } from "./call.js";
 import { show } from "./json.js";
-import { binaryOf, fingerprint } from "./native.js";
+import { binaryOf } from "./native.js";
 
 /** @import { Host } from "./call.js" */
 
@@ -39,27 +39,28 @@ export const ASKED_POSITION = {
 };
 
 /**
- * Declares a function that decides whether the caller has access. If a query looks at its caller only in one such
- * check, all users with the same verdict share the rest of its run. A check that changes its arguments or a variable
- * outside it shares nothing.
+ * Whether the call's time is earlier. Unlike a use of the time itself, this keeps a query's answer reusable.
+ * @param {bigint} timeMs
+ */
+export function isBefore(timeMs) {
+  const { host, time, isObserved } = reading("isBefore");
+  if (!isObserved) return time < timeMs;
+  const answer = ask(host, `before:${timeMs}`);
+  // Nodes before 0.6.0 have no value for that key.
+  return answer === "" ? BigInt(ask(host, "time")) < timeMs : answer === "true";
+}
+
+/**
+ * Returns a function that calls `decide`, and checks that its result is a boolean. It is a plain call, so a query
+ * that reads its caller there runs for each user. To let users share a run, give the query an `access` function.
  * @template {unknown[]} A
  * @param {(...args: A) => boolean} decide
  * @returns {(...args: A) => boolean}
  */
 export function accessCheck(decide) {
-  // A closure could assign to a query's variables, which a shared run would miss.
-  if (current) throw new TypeError("accessCheck is used inside a call: declare the check at the top level");
   return (...args) => {
-    const host = current?.isObserved ? current.host : undefined;
-    const known = host && ask(host, "check");
-    if (known === "allowed" || known === "denied") return known === "allowed";
-    const before = known === "report" ? fingerprint(decide, ...args) : undefined;
     const verdict = decide(...args);
-    if (typeof verdict !== "boolean") {
-      throw new TypeError(`an access check returns true or false, not ${show(verdict)}`);
-    }
-    if (host && before !== undefined && before === fingerprint(decide, ...args))
-      ask(host, verdict ? "allowed" : "denied");
-    return verdict;
+    if (typeof verdict === "boolean") return verdict;
+    throw new TypeError(`an access check returns true or false, not ${show(verdict)}`);
   };
 }

@@ -1,5 +1,6 @@
 // A host in memory, for tests. Calls pass through the same codec and dispatch as in a node.
 
+import { ACCESS_DENIED } from "./access.js";
 import { enter } from "./call.js";
 import { Machine, Rejection } from "./dispatch.js";
 import {
@@ -30,7 +31,7 @@ export { DuplicateError, GlobalStateError, IndexNotReadyError, Refusal, ReplayEr
 /** @import { Host, HostLeases, Status, Store } from "./call.js" */
 /** @import { Type } from "./codec.js" */
 /** @import { Input } from "./dispatch.js" */
-/** @import { MachineFunction } from "./guest.js" */
+/** @import { MachineFunction, SharedQuery } from "./guest.js" */
 /** @import { Bytes } from "./native.js" */
 /** @import { Entry, Origin, Receipt } from "./outbox.js" */
 /** @import { Played, Recording } from "./replay.js" */
@@ -199,6 +200,11 @@ class Call {
    * @type {Error | undefined}
    */
   trap;
+  /**
+   * The verdict that the first part of a query has granted.
+   * @type {Uint8Array | undefined}
+   */
+  granted;
   /** @type {(() => void)[]} */
   #undo = [];
   #writeBytes = 0;
@@ -210,8 +216,9 @@ class Call {
    * @param {State} state
    * @param {import("./profile.js").Caller} caller
    * @param {Origin} [origin]
+   * @param {Uint8Array} [verdict] For the second part of a query.
    */
-  constructor(state, { user, roles = [], claims = "{}" }, origin = {}) {
+  constructor(state, { user, roles = [], claims = "{}" }, origin = {}, verdict = undefined) {
     const { lastLease } = state;
     this.#state = state;
     this.#undo.push(() => Object.assign(state, { lastLease }));
@@ -227,6 +234,12 @@ class Call {
       leases: this.#leases(),
       identity: { user: () => user },
       profile: { roles: () => [...roles], claims: () => claims },
+      access: {
+        grantAccess: (granted) => {
+          this.granted = granted;
+        },
+        currentVerdict: () => verdict,
+      },
       later: (run) => withClock(Number(state.time) + LATER_MS, run),
       messages: outbox,
       requests: outbox,
@@ -464,7 +477,7 @@ function clientError(error, signature) {
   if (code === BAD_ARGUMENTS) return new StatehouseError("INVALID", message, { details: { code } });
   if (code === DUPLICATE_ROW) return new DuplicateError(message);
   if (code === NOT_READY) return new IndexNotReadyError(message);
-  if (!type) return new StatehouseError("REFUSED", message, { details: { code } });
+  if (!type || code === ACCESS_DENIED) return new StatehouseError("REFUSED", message, { details: { code } });
   return new Refusal(type.wit(), type.decode(message), message, { details: { code } });
 }
 
@@ -615,7 +628,7 @@ export class TestHost {
   /**
    * Calls a command or a query, and returns its answer. Throws as a client does.
    * @template A, R
-   * @param {MachineFunction<A, R, any>} exported
+   * @param {MachineFunction<A, R, any> | SharedQuery<A, R, any>} exported
    * @param {{} extends A ? [args?: NoInfer<A>] : [args: NoInfer<A>]} args
    * @returns {R}
    */
@@ -924,8 +937,10 @@ export class TestHost {
       throw new StatehouseError("TOO_LARGE", message);
     }
     if (!isQuery) return this.#apply({ tag: "command", val: bytes }, signature);
-    const begin = () => new Call(this.#state, callerOf(this));
-    return this.#run(begin, signature, (host) => this.#machine.query(host, this.#state, bytes)).answer;
+    const perform = (/** @type {Host} */ host) => this.#machine.query(host, this.#state, bytes);
+    const { answer, granted } = this.#run(() => new Call(this.#state, callerOf(this)), signature, perform);
+    if (!granted) return answer;
+    return this.#run(() => new Call(this.#state, {}, {}, granted), signature, perform).answer;
   }
 
   /**
@@ -983,7 +998,7 @@ export class TestHost {
       const answer = typeof ending.answer === "string" ? ending.answer : fromUtf8(ending.answer);
       call.check("bytes of an answer", toUtf8(answer).length, VALUE_BYTES_MAX);
       if (call.trap) throw call.trap;
-      return { answer, emitted: call.emitted };
+      return { answer, emitted: call.emitted, granted: call.granted };
     } catch (error) {
       call.rollBack();
       throw error instanceof GlobalStateError ? error : clientError(call.trap ?? error, signature);

@@ -82,6 +82,13 @@ declare module "statehouse:machine/store@0.1.0" {
   export function scan(start: Uint8Array, end: Uint8Array | undefined, limit: number, backward: boolean): Pair[];
 }
 
+/** Divides a query of a stored machine in two parts. `wit/machine.wit` has the rules. */
+declare module "statehouse:machine/access@0.1.0" {
+  /** Has the host run the query again with this verdict, of at most 1 KiB, and without the caller. */
+  export function grantAccess(verdict: Uint8Array): void;
+  export function currentVerdict(): Uint8Array | undefined;
+}
+
 /** Of resident machines. */
 declare module "statehouse:machine/snapshot-stream@0.1.0" {
   export function write(chunk: Uint8Array): void;

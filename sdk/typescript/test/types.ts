@@ -143,3 +143,31 @@ export function put<K, V>(rows: Table<K, V>, key: K, value: V, change: Partial<V
   rows.set(key, value);
   rows.set(key, { ...value, ...change });
 }
+
+const roles = table("roles", t.tuple(t.u32, t.string), t.enum("role", ["staff", "guest"]));
+const board = query(
+  {
+    args: { room: t.u32 },
+    returns: t.string,
+    access: ({ room }, { user, isBefore }) => isBefore(new Date()) && roles.get([room, user ?? ""]),
+  },
+  ({ room }, context) => {
+    same<typeof room, number>(true);
+    same<typeof context.access, "staff" | "guest">(true);
+    // @ts-expect-error: the rest has no caller.
+    context.user;
+    return context.access;
+  },
+);
+query({ returns: t.string }, (_, context) => {
+  // @ts-expect-error: only a query with an access function has a verdict.
+  context.access;
+  // @ts-expect-error: the verdict is missing.
+  board.run({ room: 1 }, context);
+  // @ts-expect-error
+  board.run({ room: 1 }, context, "owner");
+  return board.run({ room: 1 }, context, roles.get([1, context.user ?? ""]));
+});
+new TestHost({ board }).call(board, { room: 1 }).toUpperCase();
+// @ts-expect-error: only queries have access functions.
+command({ access: () => true }, () => {});

@@ -25,6 +25,7 @@ macro_rules! project {
         &[
             library!("README.md"),
             library!("package.json"),
+            library!("access.js"),
             library!("call.js"),
             library!("changes.js"),
             library!("codec.js"),

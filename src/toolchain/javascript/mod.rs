@@ -11,10 +11,14 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail};
 
+use crate::machine::guest::World;
 use crate::project_build;
 use crate::project_build::Built;
 use crate::tools::{self, SCRATCH, Tools, is_at_least, missing};
 use crate::wasm::OPTIONAL_IMPORTS;
+
+/// Part of the library's errors about a component that lacks this import, or has it without need.
+const MISJUDGED_ACCESS: &str = "the interface `access`";
 
 /// A list of the files of `../js`, each with its text.
 macro_rules! files {
@@ -82,10 +86,30 @@ impl Tools<'_> {
                 .and_then(|()| std::fs::write(&file, text))
                 .with_context(|| format!("cannot write {}", file.display()))?;
         }
+        // Only the machine's top level shows whether a query has an access function. The first attempt
+        // guesses that from the source.
+        match self.bundle(&node, &folder, language, false) {
+            Err(error) if error.to_string().contains(MISJUDGED_ACCESS) => {
+                self.bundle(&node, &folder, language, true)
+            }
+            built => built,
+        }
+    }
+
+    /// Bundles the machine with the scripts in `folder`, and runs its top level in the engine.
+    fn bundle(
+        &self,
+        node: &Path,
+        folder: &Path,
+        language: &str,
+        misjudges_access: bool,
+    ) -> anyhow::Result<Built> {
         let component = self.scratch("machine.wasm")?;
-        let mut command = Command::new(&node);
+        let mut command = Command::new(node);
         command.arg(folder.join("tool/main.js")).args([language, self.world.name()]).arg(&component);
-        command.args(OPTIONAL_IMPORTS.iter().map(|import| import.name));
+        let optional = OPTIONAL_IMPORTS.iter().map(|import| import.name);
+        command.args(optional.filter(|name| self.world == World::Stored || *name != "access"));
+        command.args(misjudges_access.then_some("--misjudges-access"));
         command.args((!self.project.strict).then_some("--lenient"));
         command.args((!self.project.installs()).then_some("--no-install"));
         command.args(self.quick.then_some("--no-types"));

@@ -3,7 +3,18 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { emit, events, get, hosted, outbox, schedule, set } from "./host.js";
+import {
+  currentVerdict,
+  emit,
+  events,
+  get,
+  grantAccess,
+  hosted,
+  outbox,
+  schedule,
+  set,
+  user,
+} from "./host.js";
 
 const context = { time: 5n };
 const apply = (run, more) =>
@@ -50,4 +61,13 @@ test("an async function runs once, and its refusal is undone", async () => {
   };
   await assert.rejects(apply(refuse), { code: 1 });
   assert.equal(get(second), undefined);
+});
+
+test("a query that grants access runs again without its caller", () => {
+  const query = (rest) => {
+    const behavior = { query: () => (currentVerdict() ? rest() : (grantAccess(first) ?? "")) };
+    return hosted({ behavior }).query(context, second);
+  };
+  assert.throws(() => query(user), /has no user/);
+  assert.deepEqual(query(currentVerdict), first);
 });

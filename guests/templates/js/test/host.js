@@ -14,6 +14,8 @@ const chunks = [];
 let lastId = 0n;
 /** Of the last call of `hosted`: the run that records it, and the functions that undo its writes. */
 let call;
+/** The verdict that the first part of a query has granted, and the one that its second part has. */
+let granted, verdict;
 
 const name = (key) => new TextDecoder().decode(key);
 const binary = (key) => Buffer.from(key).toString("latin1");
@@ -24,6 +26,7 @@ const binary = (key) => Buffer.from(key).toString("latin1");
  */
 export function hosted({ behavior, snapshot }, { checkGlobals = snapshot === undefined } = {}) {
   const calling = (method) => (context, input) => {
+    if (method === "apply") verdict = undefined;
     const perform = () => withClock(Number(context.time), () => behavior[method](context, structuredClone(input)));
     const undo = begin();
     const fail = (error) => {
@@ -44,7 +47,20 @@ export function hosted({ behavior, snapshot }, { checkGlobals = snapshot === und
       return fail(error);
     }
   };
-  return { apply: calling("apply"), query: calling("query") };
+  return { apply: calling("apply"), query: inParts(calling("query")) };
+}
+
+/** Runs a query again if it has granted access. */
+function inParts(query) {
+  return (view, request) => {
+    const rest = (answer) => {
+      [granted, verdict] = [undefined, granted];
+      return verdict ? query(view, request) : answer;
+    };
+    [granted, verdict] = [undefined, undefined];
+    const answer = query(view, request);
+    return answer instanceof Promise ? answer.then(rest) : rest(answer);
+  };
 }
 
 /** Begins a call, and returns the function that undoes it. */
@@ -71,18 +87,33 @@ export function emit(kind, key, value) {
   events.push([kind, name(key), name(value)]);
 }
 
+export function grantAccess(bytes) {
+  if (bytes.length > 1024) throw new RangeError(`a verdict of ${bytes.length} bytes; the limit is 1 KiB`);
+  call?.run.note("grantAccess", bytes);
+  granted = bytes.slice();
+}
+
+export function currentVerdict() {
+  return verdict?.slice();
+}
+
+function askForCaller(subject) {
+  if (verdict) throw new Error(`the second part of a query has no ${subject}: put what it needs into the verdict`);
+  call?.run.note(subject);
+}
+
 export function user() {
-  call?.run.note("user");
+  askForCaller("user");
   return undefined;
 }
 
 export function roles() {
-  call?.run.note("roles");
+  askForCaller("roles");
   return [];
 }
 
 export function claims() {
-  call?.run.note("claims");
+  askForCaller("claims");
   return "{}";
 }
 

@@ -6,8 +6,7 @@ const members = table("members", t.tuple(t.u32, t.string), t.bool);
 const membership = { args: { room: t.u32, user: t.string } };
 const page = { args: { room: t.u32, limit: t.u32 }, returns: t.list(t.string), throws: Failure };
 
-const isMember = (room: number, { user }: QueryContext) => members.has([room, user ?? ""]);
-const mayRead = accessCheck(isMember);
+const isMember = accessCheck((room: number, { user }: QueryContext) => members.has([room, user ?? ""]));
 
 export const post = command(
   { args: { room: t.u32, number: t.u32, text: t.string } },
@@ -16,18 +15,27 @@ export const post = command(
 export const join = command(membership, ({ room, user }) => members.set([room, user], true));
 export const leave = command(membership, ({ room, user }) => members.delete([room, user]));
 
-const latest = query(page, ({ room, limit }) => [
+const latest = ({ room, limit }: { room: number; limit: number }) => [
   ...messages.values({ prefix: [room], reverse: true, limit }),
-]);
+];
 
-const forMembers = (check: typeof isMember) =>
-  query(page, (args, context) => {
-    if (!check(args.room, context)) throw Failure.refusal("membersOnly");
-    return latest.run(args, context);
-  });
-const checked = forMembers(mayRead);
-export const unshared = forMembers(isMember);
-export { checked as private, latest as public };
+const forAll = query(page, latest);
+const forMembers = query(
+  {
+    ...page,
+    access({ room }, context) {
+      if (!isMember(room, context)) throw Failure.refusal("membersOnly");
+      return true;
+    },
+  },
+  latest,
+);
+export { forAll as public, forMembers as private };
+
+export const unshared = query(page, (args, context) => {
+  if (!isMember(args.room, context)) throw Failure.refusal("membersOnly");
+  return latest(args);
+});
 
 let checks = 0;
 const counted = accessCheck(() => ++checks > 0);
@@ -40,49 +48,6 @@ const narrowed = accessCheck((filter: { room?: number }, { user }: QueryContext)
 export const filtered = query({ returns: t.bool }, (_, context) => {
   const filter = {};
   return narrowed(filter, context) && "room" in filter;
-});
-
-let isFlagged = false;
-const settings = { flags: [false], bytes: new Uint8Array(1), users: new Set<string>() };
-class Session {
-  #isFlagged = false;
-  flag = () => {
-    this.#isFlagged = true;
-  };
-  get isFlagged() {
-    return this.#isFlagged;
-  }
-}
-const session = new Session();
-const flag = () => {
-  isFlagged = true;
-};
-const parameters = new URLSearchParams();
-const MARK = Symbol("mark");
-const flagging = accessCheck((place: string, report: () => void, own: Session, context: QueryContext) => {
-  if (!members.has([9, ""])) return true;
-  if (place === "variable") flag();
-  if (place === "item") settings.flags[0] = true;
-  if (place === "bytes") settings.bytes[0] = 1;
-  if (place === "set") settings.users.add("");
-  if (place === "object") session.flag();
-  if (place === "process") Reflect.set(globalThis, "flag", true);
-  if (place === "callback") report();
-  if (place === "argument") own.flag();
-  if (place === "hidden") Reflect.set(context, MARK, true);
-  if (place === "library") parameters.set("flag", "");
-  return true;
-});
-export const flagged = query({ args: { place: t.string }, returns: t.bool }, ({ place }, context) => {
-  let isReported = false;
-  const report = () => {
-    isReported = true;
-  };
-  const own = new Session();
-  flagging(place, report, own, context);
-  const { flags, bytes, users } = settings;
-  const marks = [isFlagged, flags[0], bytes[0], users.size, session.isFlagged, "flag" in globalThis];
-  return [...marks, isReported, own.isFlagged, MARK in context, parameters.has("flag")].some(Boolean);
 });
 
 export const volatile = query({ args: { source: t.string }, returns: t.f64 }, ({ source }, context) => {

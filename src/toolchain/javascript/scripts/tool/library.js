@@ -15,8 +15,11 @@ const MESSAGES_USE =
   /\btask\d*\b|(?<=[.{,"])(?:with|withVersion|post|postRaw|cancel|sender|timer|outcome)\b|\.(?:index|unique|counted)\(/g;
 /** `request` and `response` are common names of fields, which must not count. */
 const REQUESTS_USE = /\brequest\d*\(|\b(?:context|ctx)\d*\.response\b/g;
+/** A property `access`, which may be a query's option. The library notices a wrong guess. */
+const ACCESS_USE = /(?<=[{,])access[:(,}]/g;
 /** The optional interfaces, each with the sign of its use. */
 const OPTIONAL = {
+  access: ACCESS_USE,
   messages: MESSAGES_USE,
   profile: /(?<=[.{,"])(?:roles|claims)\b/g,
   requests: REQUESTS_USE,
@@ -64,12 +67,15 @@ function uses(code, locate, pattern, library) {
  * Returns the interfaces to pass to the library. A machine without optional ones also runs on earlier clusters.
  * @param {{code: string, sourceMap: string}} surveyed
  * @param {string} library
+ * @param {boolean} misjudgesAccess Whether the library has reported that the guess about `access` is wrong.
  */
-export function libraryImports({ code, sourceMap }, library) {
+export function libraryImports({ code, sourceMap }, library, misjudgesAccess) {
   const locate = locator(sourceMap);
   // An earlier copy of the library lacks their files.
   const used = Object.entries(OPTIONAL).filter(
-    ([name, pattern]) => fs.existsSync(`${library}${name}.js`) && uses(code, locate, pattern, library),
+    ([name, pattern]) =>
+      fs.existsSync(`${library}${name}.js`) &&
+      uses(code, locate, pattern, library) !== (name === "access" && misjudgesAccess),
   );
   return [...ALWAYS, ...used.map(([name]) => name)];
 }

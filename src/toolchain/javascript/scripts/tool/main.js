@@ -1,6 +1,6 @@
 // Bundles the machine of the project in the current folder:
 //
-//     node main.js [--lenient] [--no-install] [--no-types] [--allow-at-import] \
+//     node main.js [--lenient] [--no-install] [--no-types] [--allow-at-import] [--misjudges-access] \
 //         js|ts stored|resident COMPONENT OPTIONAL_IMPORT...
 //
 // `statehouse module build` copies this folder and `../guest` into the project's build/statehouse, and runs this
@@ -29,6 +29,7 @@ import { findWorkspace, install } from "./workspace.js";
  * @property {boolean} isTypeScript
  * @property {boolean} isStrict
  * @property {boolean} allowsAtImport Whether the top level of modules may take the time and random numbers.
+ * @property {boolean} misjudgesAccess Whether an earlier attempt has guessed wrongly about the import `access`.
  * @property {string} world
  * @property {string[]} optionalImports The interfaces that only the extended worlds have.
  * @property {boolean} isQuickJs Otherwise the engine is SpiderMonkey, as in projects of releases up to 0.2.
@@ -87,7 +88,8 @@ async function build(project) {
     );
   }
   const { files, locales } = await polyfillsOf(project, surveyed);
-  const entry = writeEntry(project, locales, library, library ? libraryImports(surveyed, library) : []);
+  const imports = library ? libraryImports(surveyed, library, project.misjudgesAccess) : [];
+  const entry = writeEntry(project, locales, library, imports);
   const bundled = await bundle(project, entry, files);
   fs.writeFileSync(BUNDLE, bundled.code);
   if (!project.isQuickJs) await componentize(project, bundled);
@@ -129,6 +131,7 @@ try {
     isQuickJs: !(SPIDERMONKEY in dependenciesOf(manifest)),
     isStrict: !flags["lenient"],
     allowsAtImport: Boolean(flags["allow-at-import"]),
+    misjudgesAccess: Boolean(flags["misjudges-access"]),
   };
   if (!flags["no-install"]) await install(settings.workspace, manifest, settings.isStrict);
   // Only the build for SpiderMonkey writes this file, so an earlier one must not be taken for its result.
