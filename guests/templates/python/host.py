@@ -158,6 +158,9 @@ stream = bytearray()
 outbox: dict[int, Timer | Message | Webhook | SentRequest] = {}
 last_entry = 0
 origin = Origin()
+# The verdict that the first part of a query has granted, and the one that its second part has.
+granted: bytes | None = None
+verdict: bytes | None = None
 
 # A stored machine is imported again for each call, since a node forgets its globals. Turn this off to patch it.
 fresh_globals = True
@@ -194,6 +197,19 @@ def cancel(timer: int) -> bool:
     return is_timer
 
 
+def grant_access(value: bytes) -> None:
+    global granted
+    if len(value) > 1024:
+        raise ValueError(f"a verdict of {len(value)} bytes; the limit is 1 KiB")
+    granted = value
+
+
+def of_caller(value: object) -> object:
+    if verdict is not None:
+        raise RuntimeError("the second part of a query has no caller: put what it needs into the verdict")
+    return value
+
+
 def reset() -> None:
     global behavior, last_entry, origin
     behavior, last_entry, origin = None, 0, Origin()
@@ -207,7 +223,18 @@ def apply(input: object, context: Context | None = None) -> bytes:
 
 
 def query(request: bytes, view: View | None = None) -> bytes:
-    return run(lambda: instance().query(view or View(), request), may_write=False)
+    """Runs a query, and runs it again with the verdict if it has granted access."""
+    global granted, verdict
+
+    def part() -> bytes:
+        return run(lambda: instance().query(view or View(), request), may_write=False)
+
+    try:
+        answer = part()
+        verdict = granted
+        return answer if verdict is None else part()
+    finally:
+        granted = verdict = None
 
 
 def run(call: Callable[[], bytes | str], may_write: bool) -> bytes:
@@ -276,8 +303,9 @@ imports = module(
     "wit_world.imports",
     types=types_,
     events=types.SimpleNamespace(Kind=Kind, emit=lambda *event: events.append(event)),
-    identity=types.SimpleNamespace(user=lambda: None),
-    profile=types.SimpleNamespace(roles=list, claims=lambda: "{}"),
+    access=types.SimpleNamespace(grant_access=grant_access, current_verdict=lambda: verdict),
+    identity=types.SimpleNamespace(user=lambda: of_caller(None)),
+    profile=types.SimpleNamespace(roles=lambda: of_caller([]), claims=lambda: of_caller("{}")),
     leases=types.SimpleNamespace(grant=grant, attach=lambda lease, key: attached[lease].append(key)),
     messages=types.SimpleNamespace(
         Failure=Failure,

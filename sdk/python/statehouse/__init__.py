@@ -5,7 +5,7 @@
 
 from .atomic import UndoError
 from .calls import Remote, call, remote
-from .context import Context, TooManyLeasesError, UnknownLeaseError
+from .context import Context, SharedContext, TooManyLeasesError, UnknownLeaseError
 from .copies import LostChangeError
 from .index import Index
 from .machine import command, on_create, on_lease_end, on_upgrade, query, task
@@ -82,6 +82,7 @@ __all__ = [
     "Response",
     "Result",
     "RowError",
+    "SharedContext",
     "Status",
     "Table",
     "TooFarError",

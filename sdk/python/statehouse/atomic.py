@@ -279,6 +279,12 @@ class _Transaction:
     def claims(self) -> str:
         return self._host.claims()
 
+    def grant_access(self, verdict: bytes) -> None:
+        self._host.grant_access(verdict)
+
+    def current_verdict(self) -> bytes | None:
+        return self._host.current_verdict()
+
     def messages(self) -> Messages:
         return self
 

@@ -14,7 +14,7 @@ from .context import Context, NoMessagesError, TooManyLeasesError, UnknownLeaseE
 from .describe import describe
 from .fast.events import inline_events
 from .fast.host import add_shortcut
-from .machine import DESCRIBE, Machine
+from .machine import DESCRIBE, Machine, SharedQuery
 from .outbox import BadNameError, Messages, OutboxFullError, Outcome, Status, TooFarError, TooLargeError
 from .refusals import RefusedError
 from .values import DeclarationError
@@ -36,6 +36,8 @@ _NO_MESSAGES = (
 _PROFILE = "wit_world.imports.profile"
 # And for this one, which needs cluster version 10.
 _REQUESTS = "wit_world.imports.requests"
+# And for this one, which needs cluster version 11.
+_ACCESS = "wit_world.imports.access"
 
 
 def _requests() -> ModuleType:
@@ -51,6 +53,13 @@ def _without_profile() -> NoReturn:
     raise RuntimeError(
         f"the component was built without roles and claims: add the comment `# Uses {_PROFILE}.` to "
         "machine.py, and check that wit/machine.wit has the interface `profile`"
+    )
+
+
+def _without_access(*_: object, query: str = "a query") -> NoReturn:
+    raise DeclarationError(
+        f"{query} has an access function, but the build has left out the interface `access`: add the comment "
+        f"`# Uses {_ACCESS}.` to machine.py, and run `statehouse module update` of release 0.6.0 or later"
     )
 
 
@@ -155,6 +164,13 @@ class _NodeImports:
         profile = sys.modules.get(_PROFILE)
         self.roles: Callable[[], list[str]] = inspect.unwrap(profile.roles) if profile else _without_profile
         self.claims: Callable[[], str] = inspect.unwrap(profile.claims) if profile else _without_profile
+        access = sys.modules.get(_ACCESS)
+        self.grant_access: Callable[[bytes], None] = (
+            inspect.unwrap(access.grant_access) if access else _without_access
+        )
+        self.current_verdict: Callable[[], bytes | None] = (
+            inspect.unwrap(access.current_verdict) if access else _without_access
+        )
         self._scan = inspect.unwrap(_store.scan)
         self.emit: Callable[[bytes, bytes], None] = MethodType(inspect.unwrap(_events.emit), _events.Kind.PUT)
         add_shortcut(self, "get", self.get)
@@ -210,6 +226,9 @@ def behavior_of(module: ModuleType) -> type:
     host = _NodeImports(messages)
     machine = Machine(module)
     machine.check_complete()
+    for function in machine.queries.values():
+        if isinstance(function, SharedQuery) and _ACCESS not in sys.modules:
+            _without_access(query=f"the query {function.name}")
     sources.check_portable(module, list(sys.modules.values()))
     for remote in calls.declared:
         remote.prepare()
@@ -257,7 +276,6 @@ def behavior_of(module: ModuleType) -> type:
                 return descriptions[request]
             try:
                 if not at.revision:
-                    observed.is_active = True
                     return machine.query(observed.ObservedContext(event), request)
                 return machine.query(new_context(event, at.index, at.time, at.revision), request)
             except RefusedError as refused:

@@ -4,7 +4,7 @@ import dataclasses
 import json
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 from .codec import STRING, IntegerCodec, VariantCodec
 from .everyday import BY_CLASS_NAME
@@ -15,6 +15,9 @@ from .web import FORM_TYPE, Pairs, Request, Response, encode_form, pairs_of, tex
 
 if TYPE_CHECKING:
     from .table import Table
+
+V = TypeVar("V")
+V_co = TypeVar("V_co", covariant=True)
 
 _EPOCH = datetime.fromtimestamp(0, UTC)
 _MILLISECOND = timedelta(milliseconds=1)
@@ -53,6 +56,8 @@ class Imports(Protocol):
     def roles(self) -> list[str]: ...
     def claims(self) -> str: ...
     def messages(self) -> Messages: ...
+    def grant_access(self, verdict: bytes, /) -> None: ...
+    def current_verdict(self) -> bytes | None: ...
 
 
 current: Imports | None = None
@@ -100,6 +105,20 @@ class Context:
     def now(self) -> datetime:
         """The log's clock, in UTC."""
         return _EPOCH + _MILLISECOND * self.time_ms
+
+    def is_before(self, time: datetime | int) -> bool:
+        """Whether the log's clock is before a time. An `int` counts milliseconds since 1970.
+
+        A node may reuse a query's answer until then, but never after a use of `now` or `time_ms`.
+        """
+        return self._is_before(_time_ms(time) if isinstance(time, datetime) else _U64.check(time))
+
+    def _is_before(self, time_ms: int) -> bool:
+        return self.time_ms < time_ms
+
+    def with_access(self, verdict: V | None) -> "SharedContext[V]":
+        """Returns the context for a direct call of a query with an access function."""
+        return SharedContext(self, verdict)
 
     @property
     def user(self) -> str | None:
@@ -176,10 +195,7 @@ class Context:
 
     def at(self, time: datetime, call: Call) -> int:
         """Sets a timer that fires once at a time, or at once if that has passed. Raises `OutboxError`."""
-        if time.utcoffset() is None:
-            raise ValueError(f"{time} has no time zone: derive it from `ctx.now`, or pass `tzinfo`")
-        rounded_up_ms = -((_EPOCH - time) // _MILLISECOND)
-        return _schedule(call, max(rounded_up_ms, 0), 0)
+        return _schedule(call, _time_ms(time), 0)
 
     def every(self, seconds: float | timedelta, call: Call) -> int:
         """Sets a timer that fires after each interval, until it is cancelled. Raises `OutboxError`."""
@@ -243,6 +259,71 @@ class Context:
         segments, data = [text_of(segment) for segment in path], _body(json, form, body)
         request = Request(text_of(method), segments, pairs_of(query), fields, data, milliseconds(deadline))
         return imports().messages().request(STRING.check(destination), request, _command(reply))
+
+
+class SharedContext(Generic[V_co]):
+    """The first parameter of a query with an access function. It has the verdict instead of the caller."""
+
+    __slots__ = ("_context", "_is_taken", "_query", "access")
+
+    def __init__(self, context: Context, verdict: Any, query: str = "") -> None:
+        self._context = context
+        self._query = query
+        # Whether a query runs with it already.
+        self._is_taken = False
+        self.access: V_co = verdict
+        """The result of the access function."""
+
+    @property
+    def index(self) -> int:
+        """The position in the machine's log."""
+        return self._context.index
+
+    @property
+    def revision(self) -> int:
+        """The revision of the last events."""
+        return self._context.revision
+
+    @property
+    def time_ms(self) -> int:
+        """The log's clock, in milliseconds since 1970."""
+        return self._context.time_ms
+
+    @property
+    def now(self) -> datetime:
+        """The log's clock, in UTC."""
+        return self._context.now
+
+    def is_before(self, time: datetime | int) -> bool:
+        """Whether the log's clock is before a time. An `int` counts milliseconds since 1970."""
+        return self._context.is_before(time)
+
+    def remaining(self, lease: int) -> float | None:
+        """Returns the seconds that a lease has left, or `None` if it has ended."""
+        return self._context.remaining(lease)
+
+    def with_access(self, verdict: V | None) -> "SharedContext[V]":
+        """Returns the context for a direct call of a query with an access function."""
+        return SharedContext(self._context, verdict)
+
+    # Type checkers would accept any attribute.
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Any:
+            if name not in ("user", "roles", "claims"):
+                raise AttributeError(f"'SharedContext' object has no attribute {name!r}")
+            # `getattr` with a default would hide an `AttributeError`.
+            raise TypeError(
+                f"the query {self._query} is shared between callers, so it has no `{name}`: "
+                "return what it needs from the access function, and read `ctx.access`"
+            )
+
+
+def _time_ms(time: datetime) -> int:
+    """Returns the first millisecond since 1970 that is not before a time."""
+    if time.utcoffset() is None:
+        raise ValueError(f"{time} has no time zone: derive it from `ctx.now`, or pass `tzinfo`")
+    return max(-((_EPOCH - time) // _MILLISECOND), 0)
 
 
 def _body(value: object, form: Pairs | None, body: bytes | str | None) -> bytes:

@@ -6,11 +6,12 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from types import ModuleType
-from typing import Any, Final, TypeVar, overload
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar, overload
 
 from . import atomic, editing, indexing, migration
+from .access import Access, is_shared
 from .codec import NOTHING, STRICT, WAITING, Field, Fields, OptionCodec, ResultCodec, VariantCodec
-from .context import Context
+from .context import Context, SharedContext, imports
 from .copies import copies
 from .fast.functions import Runner, answer_writer, context_class, runner_of
 from .fast.tables import specialize
@@ -31,9 +32,14 @@ from .table import declared as declared_tables
 from .values import DeclarationError, Event, MismatchError, Refusal
 
 F = TypeVar("F", bound=Callable[..., Any])
+P = ParamSpec("P")
+R = TypeVar("R")
+V = TypeVar("V")
 
 DESCRIBE: Final = b'{"$describe":{}}'
 
+# Unlike this, `access=None` is a mistake, which must not open a query.
+_NO_ACCESS: Final = object()
 _NAMED_KINDS = ("command", "query", "task")
 _PACKAGE = re.compile(r"[a-z][a-z0-9]*(-[a-z0-9]+)*:[a-z][a-z0-9]*(-[a-z0-9]+)*(@[0-9]+\.[0-9]+\.[0-9]+)?")
 
@@ -48,6 +54,7 @@ class Declaration:
     function: Callable[..., Any]
     """The function as it was written."""
     formerly: tuple[str, ...]
+    access: Access | None = None
 
 
 declared: list[Declaration] = []
@@ -70,26 +77,48 @@ class Decorator:
     def __call__(
         self, /, *, refuses: bool = ..., formerly: str | Sequence[str] = ...
     ) -> Callable[[F], F]: ...
+    @overload
     def __call__(
-        self, function: Any = None, /, *, refuses: bool | None = None, formerly: str | Sequence[str] = ()
+        self, /, *, access: Callable[..., V | None], refuses: bool = ...
+    ) -> Callable[
+        [Callable[Concatenate[SharedContext[V], P], R]], Callable[Concatenate[SharedContext[V], P], R]
+    ]: ...
+    def __call__(
+        self,
+        function: Any = None,
+        /,
+        *,
+        refuses: bool | None = None,
+        formerly: str | Sequence[str] = (),
+        access: Any = _NO_ACCESS,
     ) -> Any:
         """`refuses` tells whether the function may raise a `Refusal`. By default, commands and tasks may.
 
         `formerly` gives the former names of a task, which waiting timers and replies may still have.
+
+        `access` is a query's access function. It may take the `Context` and any of the query's parameters,
+        and returns a verdict of at most 1 KiB of JSON. `None` and `False` refuse the call. The query then
+        gets a `SharedContext` in another instance, so all callers with an equal verdict share its run.
         """
         former = (formerly,) if isinstance(formerly, str) else tuple(formerly)
         if function is None:
-            return lambda function: self._mark(function, refuses, former)
-        return self._mark(function, refuses, former)
+            return lambda function: self._mark(function, refuses, former, access)
+        return self._mark(function, refuses, former, access)
 
-    def _mark(self, function: Any, refuses: bool | None, former: tuple[str, ...]) -> Any:
+    def _mark(self, function: Any, refuses: bool | None, former: tuple[str, ...], decide: Any) -> Any:
         if not inspect.isfunction(function):
             raise DeclarationError(f"@{self._kind} takes a function, not {function!r:.60}")
         place = f"{function.__module__}.{function.__qualname__}"
         if other := declaration_of(function):
             raise DeclarationError(f"{place} has both @{other.kind} and @{self._kind}: choose one")
-        declared.append(Declaration(self._kind, refuses, place, function, former))
-        marked = function if self._kind == "query" else atomic.atomic(function)
+        if decide is not _NO_ACCESS and self._kind != "query":
+            raise DeclarationError(f"{place}: only a @query has `access`: check the caller in its body")
+        access = None if decide is _NO_ACCESS else Access(decide, function)
+        declared.append(Declaration(self._kind, refuses, place, function, former, access))
+        if self._kind != "query":
+            marked = atomic.atomic(function)
+        else:
+            marked = access.entry() if access else function
         vars(marked)["__statehouse__"] = declared[-1]
         return marked
 
@@ -115,7 +144,8 @@ class Signature:
         place = body.__name__
         hints, parameters = hints_of(body), list(inspect.signature(body).parameters.values())
         first = parameters[0].name if parameters else ""
-        self.takes_context = hints[first] is Context if first in hints else first == "ctx"
+        self.is_shared = is_shared(hints.get(first))
+        self.takes_context = self.is_shared or (hints[first] is Context if first in hints else first == "ctx")
         self.callable = inspect.Signature(parameters[self.takes_context :])
         """The parameters that a caller passes."""
         fields = [_parameter(place, parameter, hints) for parameter in self.callable.parameters.values()]
@@ -175,6 +205,8 @@ class Function:
         self.failure = failure if refuses else None
 
         self.signature = signature_of(body)
+        if self.signature.is_shared and not declaration.access:
+            raise DeclarationError(f"{place} takes a SharedContext: write @query(access=FUNCTION) above it")
         self.takes_context = self.signature.takes_context
         self.parameters = self.signature.parameters
         self.answer = self.signature.answer
@@ -246,6 +278,41 @@ class Function:
         return RefusedError(TYPED_ERROR, message)
 
 
+class SharedQuery(Function):
+    """A query with an access function."""
+
+    def __init__(
+        self, body: Callable[..., Any], declaration: Declaration, failure: VariantCodec | None, access: Access
+    ) -> None:
+        access.prepare()
+        super().__init__(body, declaration, failure)
+        self._access = access
+
+    def run(self, context: Context, values: dict[str, object]) -> bytes:
+        """Runs the part that the host asks for."""
+        if (verdict := imports().current_verdict()) is not None:
+            shared: Any = self._access.context_with(context, verdict)
+            return super().run(shared, values)
+        given = {
+            name: value for name, value in values.items() if value is not None or name not in self._defaulted
+        }
+        try:
+            verdict = self._access.decide(context, given)
+        except BaseException as error:
+            self.abort(error)
+            raise
+        self.finish()
+        imports().grant_access(verdict)
+        return b""
+
+
+def _function_of(
+    body: Callable[..., Any], declaration: Declaration, failure: VariantCodec | None
+) -> Function:
+    access = declaration.access
+    return SharedQuery(body, declaration, failure, access) if access else Function(body, declaration, failure)
+
+
 def _forget_call() -> None:
     copies.is_tracking = False
     atomic.failures.clear()
@@ -264,7 +331,7 @@ def _parameter(function: str, parameter: inspect.Parameter, hints: Mapping[str, 
         raise DeclarationError(f"{place}: arguments are passed by name: remove `*`, `**` or `/`")
     if parameter.name not in hints:
         raise DeclarationError(f"{place} has no type hint: add one")
-    if hints[parameter.name] is Context:
+    if hints[parameter.name] is Context or is_shared(hints[parameter.name]):
         raise DeclarationError(f"{place}: the Context must be the first parameter")
     field = field_of(parameter.name, hints[parameter.name], parameter.default is not parameter.empty, place)
     codec = field.codec
@@ -309,7 +376,7 @@ class Machine:
         self.failure = _variant("failure", Refusal, members)
         self.event = _variant("event", Event, members)
         self.functions = [
-            Function(member, declaration, self.failure)
+            _function_of(member, declaration, self.failure)
             for member in members
             if (declaration := declaration_of(member))
         ]

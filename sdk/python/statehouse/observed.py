@@ -1,14 +1,11 @@
 """Queries whose answers a node may reuse. They get a blank position, and ask for it by reserved keys."""
 
 import functools
-import operator
 from collections.abc import Callable
 from typing import Final, ParamSpec
 
 from .codec import VariantCodec
 from .context import Context, imports
-from .reachable import reachable
-from .values import DeclarationError
 
 P = ParamSpec("P")
 
@@ -16,9 +13,6 @@ REQUEST: Final = b'{"$observe":{}}'
 """A node sends this query to learn whether the library can take a blank position."""
 
 _KEYS: Final = {"index": b"\0?index", "time_ms": b"\0?time", "revision": b"\0?revision"}
-
-is_active = False
-"""Whether this instance runs such a query. It runs no other call then."""
 
 
 class ObservedContext(Context):
@@ -35,30 +29,24 @@ class ObservedContext(Context):
             raise AttributeError(f"'Context' object has no attribute {name!r}")
         return int(imports().get(_KEYS[name]) or 0)
 
+    def _is_before(self, time_ms: int) -> bool:
+        answer = imports().get(b"\0?before:%d" % time_ms)
+        # Nodes before 0.6.0 have no value for that key.
+        return self.time_ms < time_ms if answer is None else answer == b"true"
+
 
 def access_check(decide: Callable[P, bool]) -> Callable[P, bool]:
-    """Declares a function that decides whether the caller has access.
+    """Returns a function that calls `decide`, and checks that its result is a `bool`.
 
-    If a query looks at its caller only in one such check, all users with the same verdict share the rest of
-    its run. A check that changes its arguments or a global shares nothing.
+    It is a plain call, so a query that reads its caller there runs for each user. To let users share a run,
+    write `@query(access=FUNCTION)`.
     """
-    # A closure could assign to a query's variables, which a shared run would miss.
-    if "<locals>" in decide.__qualname__:
-        raise DeclarationError(f"the access check {decide.__name__} is inside a function: move it out")
 
     @functools.wraps(decide)
     def check(*args: P.args, **kwargs: P.kwargs) -> bool:
-        known = imports().get(b"\0?check") if is_active else None
-        if known in (b"allowed", b"denied"):
-            return known == b"allowed"
-        before = known == b"report" and reachable(decide, *args, *kwargs.values())
         verdict: object = decide(*args, **kwargs)
         if not isinstance(verdict, bool):
             raise TypeError(f"the access check {decide.__name__} returns True or False, not {verdict!r:.60}")
-        if before:
-            after = reachable(decide, *args, *kwargs.values())
-            if len(before) == len(after) and all(map(operator.is_, before, after)):
-                imports().get(b"\0?allowed" if verdict else b"\0?denied")
         return verdict
 
     return check

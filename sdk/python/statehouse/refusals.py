@@ -9,6 +9,7 @@ BAD_REQUEST: Final = 2
 DUPLICATE: Final = 3
 INDEX_NOT_READY: Final = 4
 ROW_CHANGED: Final = 5
+ACCESS_DENIED: Final = 6
 REFUSAL_BYTES_MAX: Final = 4 << 10
 
 

@@ -18,7 +18,7 @@ from unittest.mock import patch
 from . import clock, context, indexing, migration, order, progress, repeat, schema, sources
 from .calls import Remote
 from .codec import OWN, STRICT
-from .context import Context, TooManyLeasesError, UnknownLeaseError, milliseconds
+from .context import Context, SharedContext, TooManyLeasesError, UnknownLeaseError, milliseconds
 from .describe import describe
 from .instance import Globals
 from .keys import KEY_BYTES_MAX
@@ -142,6 +142,8 @@ class _Origin:
     roles: tuple[str, ...] = ()
     claims: str = "{}"
     response: Response | None = None
+    verdict: bytes | None = None
+    """For the second part of a query, which has no caller."""
 
 
 @dataclass(frozen=True)
@@ -209,6 +211,7 @@ class _Call:
         self.may_write = may_write
         self.events: list[tuple[bytes, bytes]] = []
         self.trap: str | None = None
+        self.granted: bytes | None = None
         self.write_bytes = 0
         self.lease_changes = 0
         self.outbox_changes = 0
@@ -375,6 +378,12 @@ class _Call:
 
     def claims(self) -> str:
         return self.origin.claims
+
+    def grant_access(self, verdict: bytes) -> None:
+        self.granted = verdict
+
+    def current_verdict(self) -> bytes | None:
+        return self.origin.verdict
 
     def messages(self) -> Messages:
         return self
@@ -605,6 +614,10 @@ class Host:
     @overload
     def call(
         self, function: Callable[Concatenate[Context, P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T: ...
+    @overload
+    def call(
+        self, function: Callable[Concatenate[SharedContext[Any], P], T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T: ...
     @overload
     def call(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
@@ -912,6 +925,8 @@ class Host:
             raise CrashError(call.trap or f"{type(error).__name__}: {error}") from error
         finally:
             context.current = outer
+        if call.granted is not None:
+            return self._run(machine, step, _Origin(verdict=call.granted), False)
         if call.events and machine.event:
             self._revision += 1
             for key, value in call.events:

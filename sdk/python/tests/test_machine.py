@@ -332,7 +332,10 @@ def test_a_page_is_full_although_the_host_limits_the_bytes_of_a_scan(runner: Run
 
 def test_the_examples_of_the_readme_run(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
     readme = (PACKAGE / "README.md").read_text()
-    machine, versions, _, test, *_ = re.findall(r"```python\n(.*?)```", readme, re.DOTALL)
+    machine, access, versions, _, test, *_ = re.findall(r"```python\n(.*?)```", readme, re.DOTALL)
+    module = load(access)
+    with pytest.raises(RefusedError, match="access denied to the query notice"):
+        Host(module).call(module.notice, 1)
     module = load(versions)
     assert module.to_cents(module.AccountV1(5)) == module.Account(500)
     monkeypatch.setitem(sys.modules, "machine", load(machine))

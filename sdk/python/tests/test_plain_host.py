@@ -58,3 +58,23 @@ def test_the_templates_pass(tmp_path: Path, world: str) -> None:
 
 def test_globals_and_the_effects_of_a_refusal_do_not_last(tmp_path: Path) -> None:
     run(tmp_path, MACHINE, "-c", TEST)
+
+
+def test_a_query_that_grants_access_runs_again_without_its_caller(tmp_path: Path) -> None:
+    machine = """
+from wit_world.imports import access, identity
+
+class Behavior:
+    def query(self, view, request):
+        if request == b"nosy":
+            identity.user()
+        return access.current_verdict() or access.grant_access(request) or b""
+"""
+    test = """
+import host, unittest
+
+with unittest.TestCase().assertRaisesRegex(RuntimeError, "has no caller"):
+    host.query(b"nosy")
+assert host.query(b"staff") == b"staff"
+"""
+    run(tmp_path, machine, "-c", test)

@@ -22,7 +22,7 @@ macro_rules! with_library {
             "everyday.py", "hints.py", "index.py", "indexing.py", "instance.py", "keys.py", "machine.py",
             "migration.py", "order.py", "outbox.py", "pages.py", "progress.py", "refusals.py", "repeat.py",
             "replay.py", "schema.py", "sources.py", "syntax.py", "table.py", "testing.py", "upkeep.py",
-            "observed.py", "reachable.py", "values.py", "web.py",
+            "access.py", "observed.py", "values.py", "web.py",
             "client/__init__.py", "client/ambiguity.py", "client/async_calls.py", "client/batch.py",
             "client/calls.py", "client/core.py", "client/feed.py", "client/lease.py", "client/live.py",
             "client/patches.py",

@@ -58,6 +58,7 @@ fn library_uses(import: &str, sources: &[String]) -> bool {
             || mentions(source, "context.response")
     };
     match import {
+        "access" => sources.iter().any(|source| declares_access(source)),
         "requests" => sources.iter().any(has_request),
         "messages" => sources
             .iter()
@@ -70,15 +71,29 @@ fn library_uses(import: &str, sources: &[String]) -> bool {
 /// Whether a call of `Table` has one of the `MESSAGES_OPTIONS`, or unpacks its options.
 fn may_declare_index(source: &str) -> bool {
     let rests = source.match_indices("Table").map(|(at, name)| &source[at + name.len()..]);
-    rests.filter(|rest| rest.starts_with(['(', '['])).any(|rest| {
-        let mut depth = 0;
-        let end = rest.find(|c: char| {
-            depth += i32::from(c == '(') - i32::from(c == ')');
-            c == ')' && depth <= 0
-        });
-        let call = rest[..end.unwrap_or(rest.len())].replace(' ', "");
+    rests.filter(|rest| rest.starts_with(['(', '['])).map(call_arguments).any(|call| {
         call.contains("**") || MESSAGES_OPTIONS.iter().any(|option| call.contains(&format!("{option}=")))
     })
+}
+
+/// Whether a use of the decorator `query` has the option `access`. The library fails the build if a query
+/// gets that option in another way.
+fn declares_access(source: &str) -> bool {
+    source.match_indices("query(").any(|(at, _)| {
+        let line = source[..at].rsplit('\n').next().unwrap_or_default().trim();
+        let is_decorator = line.starts_with('@') || line.ends_with('=') || line.ends_with("statehouse.");
+        is_decorator && !line.contains('#') && call_arguments(&source[at..]).contains("access=")
+    })
+}
+
+/// Returns the text up to the end of the first call, without spaces.
+fn call_arguments(text: &str) -> String {
+    let mut depth = 0;
+    let end = text.find(|c: char| {
+        depth += i32::from(c == '(') - i32::from(c == ')');
+        c == ')' && depth <= 0
+    });
+    text[..end.unwrap_or(text.len())].replace(' ', "")
 }
 
 /// Whether a source file uses the generated bindings of an import.
@@ -173,6 +188,27 @@ mod tests {
             "# wit_world.imports.messages.",
         ] {
             assert_eq!(used_with(&project, source), ["identity", "messages"], "{source}");
+        }
+    }
+
+    #[test]
+    fn a_typed_machine_imports_access_only_for_an_access_function() {
+        let project = Sdk::Python.project();
+        for source in [
+            "@query(access=role_of)",
+            "@statehouse.query(\n    refuses=True,\n    access = has_role('staff'),\n)",
+            "for_members = query(access=is_member)",
+            "# Uses wit_world.imports.access.",
+        ] {
+            assert_eq!(used_with(&project, source), ["access", "identity"], "{source}");
+        }
+        for source in [
+            "@access_check",
+            "@query(refuses=True)\ndef grants(access=1): return Grant(access=access)",
+            "rows = search.query(access='public')",
+            "# @query(access=role_of)",
+        ] {
+            assert_eq!(used_with(&project, source), ["identity"], "{source}");
         }
     }
 
