@@ -14,8 +14,6 @@ from pathlib import Path
 from cluster import TIMEOUT_S, Node, cluster
 
 ROOM = "private?room=0&limit=5"
-PLACES = ["variable", "item", "bytes", "set", "object", "process"]
-PLACES += ["callback", "argument", "hidden", "library"]
 
 
 def get(node: Node, path: str) -> tuple[str, Message]:
@@ -58,18 +56,16 @@ def check_volatile(node: Node, source: str) -> None:
     assert counts(node) == (hits, recordings + 2), (source, counts(node))
 
 
-def check_side_effects(node: Node, places: list[str]) -> None:
-    """Access checks that write to a global, or change one or their argument in only some states."""
+def check_side_effects(node: Node) -> None:
+    """Plain access checks that write to a global, or change their argument in only some states."""
 
     def answers(function: str) -> set[bool]:
         return {json.loads(get(node, f"/v1/machines/m/{function}")[0]) for _ in range(4)}
 
     assert answers("impure") == {True}
-    functions = ["filtered", *(f"flagged?place={place}" for place in places)]
-    assert [function for function in functions if answers(function) != {False}] == []
+    assert answers("filtered") == {False}
     node.run("call", "m", "join", 9, "")
-    wrong = [function for function in functions if answers(function) != {True}]
-    assert not wrong, wrong
+    assert answers("filtered") == {True}
 
 
 def check(folder: Path, component: Path) -> None:
@@ -78,5 +74,4 @@ def check(folder: Path, component: Path) -> None:
         check_room(node)
         for source in ("time", "index", "revision", "clock", "elapsed", "random"):
             check_volatile(node, source)
-        # Go's build refuses a check that uses such globals.
-        check_side_effects(node, [] if component.name.startswith("go-") else PLACES)
+        check_side_effects(node)

@@ -91,10 +91,14 @@ def ending_of(status: int, body: Any) -> Ending:
 class Client:
     def __init__(self, node: Node, token: str) -> None:
         self._address = node.url.removeprefix("http://")
-        self._headers = {"Content-Type": "application/json"} | ({"Authorization": f"Bearer {token}"} if token else {})
+        self._headers = {"Content-Type": "application/json"} | (
+            {"Authorization": f"Bearer {token}"} if token else {}
+        )
 
     @contextlib.contextmanager
-    def open(self, path: str, body: object = None) -> Iterator[tuple[http.client.HTTPResponse, socket.socket]]:
+    def open(
+        self, path: str, body: object = None
+    ) -> Iterator[tuple[http.client.HTTPResponse, socket.socket]]:
         with contextlib.closing(http.client.HTTPConnection(self._address, timeout=TIMEOUT_S)) as connection:
             method, data = ("GET", None) if body is None else ("POST", json.dumps(body))
             connection.request(method, path, data, self._headers)
@@ -107,7 +111,9 @@ class Client:
 
     def metric(self, name: str) -> float:
         with self.open("/metrics") as (response, _):
-            values = re.findall(rf"^statehouse_{name}(?:{{.*}})? (\S+)$", response.read().decode(), re.MULTILINE)
+            values = re.findall(
+                rf"^statehouse_{name}(?:{{.*}})? (\S+)$", response.read().decode(), re.MULTILINE
+            )
         assert values, f"the node has no metric {name}"
         return sum(map(float, values))
 
@@ -125,7 +131,9 @@ class Caller:
         # The notes of its own calls. Those of the rest of `board` are apart, because that part has no caller.
         self._notes: set[str] = set()
         self._board_notes: set[str] = set()
-        self._queries = [function for function in functions if function in ("mine", "echo", "checked", "board")]
+        self._queries = [
+            function for function in functions if function in ("mine", "echo", "checked", "board")
+        ]
         # For each live query, its results in a fresh instance so far, and the answers that have arrived.
         self._expected: dict[str, list[Ending]] = {query: [] for query in self._queries}
         self._arrived: dict[str, list[tuple[int, Any]]] = {query: [] for query in self._queries}
@@ -263,7 +271,9 @@ def secure(node: Node, issuer: Issuer) -> str:
     administer("role", "add", "visitor")
     administer("role", "grant", "visitor", "call", "--machine", "leaky", "--function", "*")
     administer("auth", "anonymous", "visitor")
-    administer("issuer", "add", "shop", ISSUER, "--audience", "bank", "--role", "visitor", "--keys", issuer.key_set)
+    administer(
+        "issuer", "add", "shop", ISSUER, "--audience", "bank", "--role", "visitor", "--keys", issuer.key_set
+    )
     return environment["STATEHOUSE_TOKEN"]
 
 
@@ -273,10 +283,14 @@ def new_callers(node: Node, issuer: Issuer, tables: Tables, has_access: bool) ->
     callers = []
     for number in range(USERS):
         label = f"user{number}"
-        callers.append(Caller(Client(node, issuer.token(label, 86_400)), f"shop:{label}", label, with_row, tables))
+        callers.append(
+            Caller(Client(node, issuer.token(label, 86_400)), f"shop:{label}", label, with_row, tables)
+        )
     for number in range(ANONYMOUS_CALLERS):
         # They all have the same row, which is predictable only if one of them uses it.
-        callers.append(Caller(Client(node, ""), "", f"anonymous{number}", functions if number else with_row, tables))
+        callers.append(
+            Caller(Client(node, ""), "", f"anonymous{number}", functions if number else with_row, tables)
+        )
     return callers
 
 
@@ -312,7 +326,9 @@ def check(folder: Path, component: Path, seed: int = 1, has_access: bool = True)
         if has_access:
             check_end_by_clock(operator, callers[0])
             status, problem = root.call("nosy", {})
-            assert status != http.HTTPStatus.OK and re.search("nosy.*access function", problem["detail"]), problem
+            assert status != http.HTTPStatus.OK and re.search("nosy.*access function", problem["detail"]), (
+                problem
+            )
         hits = root.metric("query_cache_hits_total")
         joined = root.metric("batch_operations_sum") - root.metric("batch_operations_count")
         assert hits > 0, "no answer came from the cache"
@@ -323,10 +339,14 @@ def check(folder: Path, component: Path, seed: int = 1, has_access: bool = True)
 
 
 if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("component", type=Path)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--without-access", action="store_true")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as temporary:
-        print(check(Path(temporary, "separation"), options.component, options.seed, not options.without_access))
+        print(
+            check(Path(temporary, "separation"), options.component, options.seed, not options.without_access)
+        )
