@@ -42,11 +42,26 @@ fn tier(view: &View, room: u32, _limit: u32) -> Option<String> {
 
 /// The imports that a query's view does not offer.
 #[cfg(target_family = "wasm")]
-use statehouse_guest::component as imports;
+mod imports {
+    pub use statehouse_guest::component::random_u64;
+
+    #[link(wasm_import_module = "statehouse:machine/identity@0.1.0")]
+    unsafe extern "C" {
+        #[link_name = "user"]
+        safe fn write_user(option: &mut [usize; 3]);
+    }
+
+    /// Asks the host itself, because the library would panic before the host could trap.
+    pub fn has_user() -> bool {
+        let mut option = [0; 3];
+        write_user(&mut option);
+        option[0] != 0
+    }
+}
 
 #[cfg(not(target_family = "wasm"))]
 mod imports {
-    pub fn user() -> Option<String> {
+    pub fn has_user() -> bool {
         panic!("only a component has imports")
     }
 
@@ -126,7 +141,7 @@ pub mod rooms {
     /// Asks for the user after its access function, which traps.
     #[query(access = |_| true)]
     fn nosy(_: &SharedView, _: bool) -> String {
-        imports::user().unwrap_or_default()
+        imports::has_user().to_string()
     }
 
     /// A random number, without a look at the caller.

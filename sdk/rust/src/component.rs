@@ -110,6 +110,8 @@ pub fn random_u64() -> u64 {
 /// The user of the current input or query. Not a method of [`Host`]: every component would then import it,
 /// and only clusters of version 5 and later have it.
 pub fn user() -> Option<String> {
+    #[cfg(feature = "typed")]
+    crate::typed::access::need_caller();
     identity::statehouse::machine::identity::user()
 }
 

@@ -75,7 +75,7 @@ impl Access {
     pub fn verdict(&self, query: &Label, arguments: &TokenStream) -> (TokenStream, TokenStream) {
         let (runtime, ident, name, verdict) = (runtime(), first_part(query), &query.name, &self.verdict);
         let statement = quote! {
-            let ::core::option::Option::Some(__verdict) = #runtime::verdict::<#verdict>(#name) else {
+            let ::core::option::Option::Some((__verdict, _part)) = #runtime::verdict::<#verdict>(#name) else {
                 return Self::#ident(&#runtime::view(view, store), #arguments);
             };
         };

@@ -1,7 +1,9 @@
 //! Queries with an access function. The host runs the function and the rest of the query in separate
 //! instances, and only the JSON of the verdict passes between them.
 //!
-//! Only the code of such a query calls this module, so no other component imports `access`.
+//! Only the code of such a query reaches the bindings, so no other component imports `access`.
+
+use std::cell::Cell;
 
 use statehouse_codec::{Mode, Shape, Type, decode, encode};
 
@@ -117,7 +119,35 @@ pub fn decide<V: Type + PartialEq, R>(view: &View, query: &str, decision: impl D
 }
 
 /// The verdict, if this call is the second part of the query.
-pub fn verdict<V: Type>(query: &str) -> Option<V> {
-    let read = decode(&current_verdict()?, Mode::Strict);
-    Some(read.unwrap_or_else(|error| panic!("cannot read the verdict of the query \"{query}\": {error}")))
+pub fn verdict<V: Type>(query: &'static str) -> Option<(V, SecondPart)> {
+    let verdict = decode(&current_verdict()?, Mode::Strict)
+        .unwrap_or_else(|error| panic!("cannot read the verdict of the query \"{query}\": {error}"));
+    SHARED_QUERY.set(Some(query));
+    Some((verdict, SecondPart))
+}
+
+thread_local! {
+    /// The name of the query whose second part is running.
+    static SHARED_QUERY: Cell<Option<&'static str>> = const { Cell::new(None) };
+}
+
+/// Lives as long as the second part of a query.
+pub struct SecondPart;
+
+impl Drop for SecondPart {
+    fn drop(&mut self) {
+        SHARED_QUERY.set(None);
+    }
+}
+
+/// Panics if a second part goes past its view to the import. The host would trap too, but knows no names.
+#[cfg(target_family = "wasm")]
+#[inline]
+pub(crate) fn need_caller() {
+    if let Some(query) = SHARED_QUERY.get() {
+        panic!(
+            "the query \"{query}\" asks for the caller, but callers share its run: return what it needs from \
+             its access function"
+        );
+    }
 }

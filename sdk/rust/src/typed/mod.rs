@@ -3,7 +3,7 @@
 //!
 #![doc = include_str!("../../README.md")]
 
-mod access;
+pub(crate) mod access;
 mod context;
 #[cfg(feature = "strict")]
 #[doc(hidden)]

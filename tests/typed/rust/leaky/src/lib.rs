@@ -98,7 +98,7 @@ mod leaky {
         note(&[role, text, &announcement.unwrap_or_default()])
     }
 
-    /// Its view has no user, so it asks the host itself.
+    /// Its view has no user, so it uses the library's hidden import.
     #[query(access = |_| true)]
     fn nosy(_: &SharedView, _: bool) -> String {
         #[cfg(target_family = "wasm")]
