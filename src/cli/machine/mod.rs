@@ -105,6 +105,22 @@ pub enum Machine {
         #[arg(value_parser = ["on", "off"])]
         state: String,
     },
+    /// Let end users and anonymous callers share the instances of a stored machine, which is faster and less
+    /// safe
+    #[command(
+        after_help = "By default, no instance serves two of them, so no global can carry one user's data to \
+            another. Give that up only for code that keeps nothing in globals. Turning it on ends \
+            `machine isolate`. `machine show` says whether it is on.\n\n\
+            Examples:\n  statehouse machine share-instances votes on\n  \
+            statehouse machine share-instances votes off"
+    )]
+    ShareInstances {
+        /// Name of the machine
+        name: String,
+        /// Whether they share instances
+        #[arg(value_parser = ["on", "off"])]
+        state: String,
+    },
     /// Give a machine a new secret seed for its random numbers
     #[command(after_help = "New machines have one. The numbers of a machine from release 0.3.0 or earlier \
             can be predicted until it gets one. Also replaces a seed that may have leaked with a \
@@ -229,6 +245,12 @@ impl Machine {
                 let index = client.isolate_machine(&name, state == "on").await?;
                 let text = format!("the isolation of {name} is {state} after index {index}");
                 global.print(json!({ "machine": name, "isolated": state == "on", "index": index }), text)
+            }
+            Machine::ShareInstances { name, state } => {
+                let index = client.share_instances(&name, state == "on").await?;
+                let text = format!("the sharing of instances of {name} is {state} after index {index}");
+                let result = json!({ "machine": name, "shares_instances": state == "on", "index": index });
+                global.print(result, text)
             }
             Machine::SeedRandom { name } => {
                 let index = client.seed_random(&name).await?;

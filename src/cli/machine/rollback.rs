@@ -478,6 +478,9 @@ pub fn show_lines(status: Option<&VersionStatus>) -> Vec<String> {
     if let Some(alarm) = &status.alarm {
         lines.push(format!("alarm     {}", alarm_text(alarm)));
     }
+    if status.shares_instances {
+        lines.push("shared    end users share instances, and see each other's data in globals".into());
+    }
     if status.isolated {
         lines.push("isolated  every call runs in a fresh instance".into());
     }
@@ -499,6 +502,7 @@ pub fn status_json(status: &VersionStatus) -> Value {
         "previous_module": (!status.previous_module.is_empty()).then_some(&status.previous_module),
         "last_index": status.last_index,
         "isolated": status.isolated,
+        "shares_instances": status.shares_instances,
         "kept_state": status.kept_state.as_ref().map(|kept| json!({
             "index": kept.index,
             "time": time(kept.time_ms),

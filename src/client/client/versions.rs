@@ -199,6 +199,15 @@ impl Client {
         let call = |channel, message| async move { MachinesClient::new(channel).isolate(message).await };
         Ok(self.call(RetryPolicy::IfNotDone, message, call).await?.index)
     }
+
+    /// Sets whether strangers share the instances of a machine. Returns the index of that change.
+    #[doc(hidden)]
+    pub async fn share_instances(&self, name: &str, shared: bool) -> Result<u64, Error> {
+        let message = v1::ShareInstancesRequest { name: name.into(), shared };
+        let call =
+            |channel, message| async move { MachinesClient::new(channel).share_instances(message).await };
+        Ok(self.call(RetryPolicy::IfNotDone, message, call).await?.index)
+    }
 }
 
 /// Adds the remedy to the error of a node that does not know a call.

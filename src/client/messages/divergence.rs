@@ -219,7 +219,9 @@ impl Explanation {
                 Some(Act::Upgrade(_)) => "upgrade",
                 Some(Act::Version(version)) => match version.step {
                     Some(VersionAct::Create(_)) => "create",
-                    Some(VersionAct::Seed(_) | VersionAct::Isolate(_)) => "configure",
+                    Some(VersionAct::Seed(_) | VersionAct::Isolate(_) | VersionAct::ShareInstances(_)) => {
+                        "configure"
+                    }
                     Some(VersionAct::StepClock(_) | VersionAct::Gap(_)) => "step the clock",
                     Some(VersionAct::CrashedQueries(_)) => "crashed queries",
                     Some(VersionAct::Erase(_)) => "erase a user",

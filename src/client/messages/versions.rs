@@ -34,6 +34,9 @@ pub struct VersionStatus {
     /// Whether every input and query runs in a fresh instance.
     #[prost(bool, tag = "8")]
     pub isolated: bool,
+    /// Whether end users and anonymous callers share instances.
+    #[prost(bool, tag = "9")]
+    pub shares_instances: bool,
 }
 
 /// The state that is kept from before an upgrade.

@@ -22,6 +22,7 @@ use super::guest::{Ending, Guest, Input, Instance};
 use super::idempotency::field::KeyField;
 use super::idempotency::rows::OpenEntry;
 use super::input_records::{self, Cost, InputRun};
+use super::isolation::Isolation;
 use super::leak_check::LeakCheck;
 use super::lease::LeaseCounts;
 use super::outbox::DeferredWork;
@@ -190,8 +191,9 @@ struct Terms<'a> {
 
 /// The instances in which the inputs of a batch run.
 enum Runner<'a> {
-    /// A stored machine: all inputs of the batch in one fresh `instance`, until the host undoes one. After a
-    /// trap they run `one_by_one`, each in a fresh instance, and `calls` does not count them.
+    /// A stored machine: the inputs share a fresh `instance`, until the host undoes one or the caller
+    /// changes. After a trap they run `one_by_one`, each in a fresh instance, and `calls` does not count
+    /// them.
     Stored { guest: &'a mut dyn Guest, instance: Option<Box<dyn Instance>>, calls: u32, one_by_one: bool },
     /// A resident machine: its one instance.
     Resident { instance: &'a mut dyn Instance },
@@ -234,8 +236,7 @@ pub(super) struct BatchRun<'a> {
     pub(super) safeguards: Safeguards,
     pub(super) tally: Tally,
     pub(super) deferred: DeferredWork,
-    /// Whether each input gets a fresh instance, once that is known.
-    pub(super) isolation: Option<bool>,
+    pub(super) isolation: Isolation,
     pub(super) leak_check: LeakCheck,
     /// The idempotency keys of the latest commands.
     pub(super) key_entry: Option<OpenEntry>,
@@ -278,7 +279,7 @@ impl<'a> BatchRun<'a> {
             safeguards: Safeguards::default(),
             tally: Tally::default(),
             deferred: DeferredWork::default(),
-            isolation: None,
+            isolation: Isolation::default(),
             leak_check: LeakCheck::default(),
             key_entry: None,
             offset: 0,
@@ -387,6 +388,7 @@ impl<'a> BatchRun<'a> {
             call_state.set_owner(Some(&Owner { user: editor.to_owned(), quota }));
         }
         self.blame(&operation.user);
+        self.run_for(&operation.user);
         self.deferred.has_begun = false;
     }
 
@@ -643,7 +645,7 @@ impl<'a> BatchRun<'a> {
     fn run_input(&mut self, offset: u32, input: &Input) -> Result<Outcome, Abort> {
         let context =
             Context { index: self.index.0, offset, time: self.time_ms, revision: self.revision.next().0 };
-        let (ending, overflowed) = self.checked_call(context, input)?;
+        let (ending, overflowed) = self.separated_call(context, input)?;
         let call_state = self.call_state.as_mut().expect("the call state is back after every call");
         self.notes.extend(call_state.take_log_lines().into_iter().map(|line| Note::Line(offset, line)));
         match ending {

@@ -188,6 +188,7 @@ impl Handling {
             }
             VersionAct::Seed(_) => alone(ClusterVersion::SECRET_SEEDS),
             VersionAct::Isolate(_) => since(ClusterVersion::ISOLATION),
+            VersionAct::ShareInstances(_) => since(ClusterVersion::SEPARATION),
             VersionAct::CrashedQueries(_) => since(ClusterVersion::GUARDED_QUERIES),
             VersionAct::StepClock(_) => alone(ClusterVersion::AGREED_TIME),
             VersionAct::Gap(_) => alone(ClusterVersion::ELAPSED_TIME),

@@ -12,10 +12,11 @@ use bytes::Bytes;
 
 use crate::error::Fault;
 use crate::id::{ClusterVersion, Revision};
+use crate::machine::access::{self, QueryPart};
 use crate::machine::batch::AppliedState;
 use crate::machine::event::{EventKind, EventRows};
 use crate::machine::guest::QueryView;
-use crate::machine::isolation::ISOLATION_ROW;
+use crate::machine::isolation::{ISOLATION_ROW, InstanceRule};
 use crate::machine::lease::{self, Lease, LeaseCounts};
 use crate::machine::observation::{Observation, QUESTION_PREFIX};
 use crate::machine::outbox::Origin;
@@ -173,8 +174,7 @@ struct CallData {
     history_first: Revision,
     /// The text of the request's [`Principal`].
     user: String,
-    /// Separates the random bytes of a query from those of its user's other queries.
-    random_label: String,
+    part: QueryPart,
     observation: Option<Observation>,
     origin: Origin,
     owners: Owners,
@@ -210,10 +210,10 @@ impl CallState {
         self
     }
 
-    /// The same for a query whose answer other users may see, and which needs random bytes of its own.
+    /// The same for the second part of the query `request`.
     #[doc(hidden)]
-    pub fn with_random_label(mut self, random_label: String) -> CallState {
-        self.0.random_label = random_label;
+    pub fn with_verdict(mut self, verdict: Bytes, request: &[u8]) -> CallState {
+        self.0.part = QueryPart::second(verdict, request);
         self
     }
 
@@ -284,7 +284,7 @@ impl CallState {
             term_began_ms: applied_state.term_began.0,
             history_first: applied_state.history_first,
             user: String::new(),
-            random_label: String::new(),
+            part: QueryPart::First,
             observation: None,
             origin: Origin::Other,
             owners: Owners::default(),
@@ -363,10 +363,10 @@ impl CallState {
         self.0.history_first
     }
 
-    /// Whether every call of the machine needs a fresh instance.
+    /// The calls of the machine that may share an instance.
     #[doc(hidden)]
-    pub fn is_isolated(&self) -> Result<bool, Fault> {
-        Ok(self.0.overlay.get(Table::Leases, ISOLATION_ROW)?.is_some())
+    pub fn instance_rule(&self) -> Result<InstanceRule, Fault> {
+        Ok(InstanceRule::from_row(self.0.overlay.get(Table::Leases, ISOLATION_ROW)?.as_deref()))
     }
 
     /// The key of the current call's random bytes; `None` if the machine has no secret seed.
@@ -377,12 +377,23 @@ impl CallState {
             Purpose::Apply if self.0.recorded_key.is_some() => self.0.recorded_key,
             Purpose::Apply => seed()?.map(|seed| seed.batch_key(index, time)),
             Purpose::Query => {
-                let separator = if self.0.random_label.is_empty() { "" } else { "\0" };
-                let reader = [self.principal().account(), self.0.random_label.as_str()].join(separator);
-                seed()?.map(|seed| seed.query_key(index, &reader))
+                let reader = match &self.0.part {
+                    QueryPart::Second { reader, .. } => reader,
+                    QueryPart::First | QueryPart::Granted(_) => self.principal().account(),
+                };
+                seed()?.map(|seed| seed.query_key(index, reader))
             }
             Purpose::Save | Purpose::Restore => None,
         })
+    }
+
+    /// Records that the current call draws random bytes. Those of a query depend on its user.
+    #[doc(hidden)]
+    pub fn note_random(&mut self) {
+        self.note_volatile();
+        if self.0.purpose == Purpose::Query && self.verdict().is_none() {
+            self.0.usage.user_requests = self.0.usage.user_requests.max(1);
+        }
     }
 
     /// Lets a replayed batch draw the random bytes that it drew in production.
@@ -399,6 +410,12 @@ impl CallState {
     /// Takes the log lines of the current call.
     pub fn take_log_lines(&mut self) -> Vec<LogLine> {
         std::mem::take(&mut self.0.log_lines)
+    }
+
+    /// Puts the log lines of an earlier call before those of the current one.
+    #[doc(hidden)]
+    pub fn prepend_log_lines(&mut self, lines: Vec<LogLine>) {
+        self.0.log_lines.splice(..0, lines);
     }
 
     /// The writes so far and the lease counters, for the host's own operations.
@@ -777,6 +794,33 @@ impl CallState {
     }
 }
 
+/// The contract's interface `access`.
+impl CallState {
+    /// Sets the verdict with which the query continues.
+    #[doc(hidden)]
+    pub fn grant_access(&mut self, verdict: Vec<u8>) -> Result<(), CallError> {
+        match self.0.purpose {
+            Purpose::Query => self.0.part.grant(verdict),
+            purpose => Err(CallError::Limit(format!("access.grant-access in {purpose:?}: only queries may"))),
+        }
+    }
+
+    /// The verdict, in the second part of a query.
+    #[doc(hidden)]
+    pub fn verdict(&self) -> Option<&Bytes> {
+        match &self.0.part {
+            QueryPart::Second { verdict, .. } => Some(verdict),
+            QueryPart::First | QueryPart::Granted(_) => None,
+        }
+    }
+
+    /// Forgets the verdict that the last call has granted, and returns it.
+    #[doc(hidden)]
+    pub fn take_grant(&mut self) -> Option<Bytes> {
+        self.0.part.take_grant()
+    }
+}
+
 /// The contract's interfaces `identity`, `profile`, `log` and `snapshot-stream`.
 impl CallState {
     /// The user of the request, if there is one.
@@ -796,9 +840,12 @@ impl CallState {
 
     /// The caller, for a guest that asks for the user, the roles or the claims.
     #[doc(hidden)]
-    pub fn ask_for_user(&mut self) -> Principal<'_> {
+    pub fn ask_for_user(&mut self) -> Result<Principal<'_>, CallError> {
+        if self.verdict().is_some() {
+            return Err(access::no_caller());
+        }
         self.0.usage.user_requests = self.0.usage.user_requests.saturating_add(1);
-        self.principal()
+        Ok(self.principal())
     }
 
     /// Whether the result of the current call may depend on its caller.

@@ -1,40 +1,168 @@
-//! Isolation: a fresh instance for every input and query of a stored machine, so that no global outlives a
-//! call.
+//! Decides which inputs of a stored machine share an instance, and with it the guest's globals.
 //!
-//! An isolated machine has the row `Vi` of `Table::Leases`, which a rollback of the state keeps.
+//! From cluster version 11 on, an instance that has served a stranger serves nobody else, whatever the guest
+//! asks for: arguments and rows are as private as a name. Earlier batches follow `leak_check`.
+//!
+//! An operator can choose another [`InstanceRule`]. It is the row `Vi` of `Table::Leases`, which a rollback
+//! of the state keeps.
 
 use bytes::Bytes;
 
-use super::apply::{BatchRun, done};
-use super::outcome::{HostCode, Outcome};
-use super::prefixes;
+use super::apply::{Abort, BatchRun, done};
+use super::guest::{Ending, Input};
+use super::outcome::{Context, HostCode, Outcome};
+use super::principal::{CallerKind, Principal};
 use super::view::{Table, View};
+use super::{prefixes, quota};
 use crate::error::Fault;
+use crate::id::ClusterVersion;
 
 /// The key of the row.
 pub const ISOLATION_ROW: &[u8] = prefixes::ISOLATION;
 
-pub fn is_isolated(view: &dyn View) -> Result<bool, Fault> {
-    Ok(view.get(Table::Leases, ISOLATION_ROW)?.is_some())
+/// The calls of a machine that may share an instance.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum InstanceRule {
+    /// Those of one end user, or those of the cluster's users.
+    #[default]
+    SeparateStrangers,
+    /// None.
+    Isolated,
+    /// All. From cluster version 11 on.
+    Shared,
+}
+
+impl InstanceRule {
+    pub fn read(view: &dyn View) -> Result<InstanceRule, Fault> {
+        Ok(InstanceRule::from_row(view.get(Table::Leases, ISOLATION_ROW)?.as_deref()))
+    }
+
+    pub(super) fn from_row(row: Option<&[u8]>) -> InstanceRule {
+        match row {
+            None => InstanceRule::SeparateStrangers,
+            Some([2]) => InstanceRule::Shared,
+            Some(_) => InstanceRule::Isolated,
+        }
+    }
+
+    fn row(self) -> Option<Bytes> {
+        match self {
+            InstanceRule::SeparateStrangers => None,
+            InstanceRule::Isolated => Some(Bytes::from_static(&[1])),
+            InstanceRule::Shared => Some(Bytes::from_static(&[2])),
+        }
+    }
+}
+
+/// The caller for whom an input runs.
+#[derive(Clone, Default)]
+enum InputCaller {
+    /// A user of the cluster, or the machine itself.
+    #[default]
+    Trusted,
+    /// With the roles and claims.
+    EndUser(String),
+    /// A caller that cannot be told from others, and so equals none.
+    Unknown,
+}
+
+impl InputCaller {
+    fn of(user: &str) -> InputCaller {
+        match Principal::of(user).kind {
+            CallerKind::Trusted => InputCaller::Trusted,
+            CallerKind::EndUser => InputCaller::EndUser(user.to_owned()),
+            CallerKind::Anonymous => InputCaller::Unknown,
+        }
+    }
+
+    fn is_same(&self, other: &InputCaller) -> bool {
+        match (self, other) {
+            (InputCaller::Trusted, InputCaller::Trusted) => true,
+            (InputCaller::EndUser(user), InputCaller::EndUser(other)) => user == other,
+            _ => false,
+        }
+    }
+}
+
+/// The state of the isolation within one batch.
+#[derive(Default)]
+pub(super) struct Isolation {
+    /// The machine's rule, once its row has been read.
+    rule: Option<InstanceRule>,
+    /// The caller of the next input.
+    next: InputCaller,
+    /// The caller of all inputs of the present instance.
+    served: InputCaller,
 }
 
 impl BatchRun<'_> {
-    /// Applies [`VersionAct::Isolate`](super::versions::VersionAct::Isolate).
-    pub(super) fn isolate(&mut self, is_on: bool) -> Outcome {
+    /// Turns a rule on, in place of the present one, or returns from it to the default.
+    pub(super) fn switch_rule(&mut self, rule: InstanceRule, is_on: bool) -> Result<Outcome, Fault> {
         if self.is_resident() {
-            return Outcome::Host(HostCode::Invalid);
+            return Ok(Outcome::Host(HostCode::Invalid));
         }
-        let row = is_on.then_some(Bytes::from_static(&[1]));
-        self.host_rows().0.put(Table::Leases, ISOLATION_ROW.to_vec(), row);
-        self.isolation = Some(is_on);
-        done()
+        let rule = match self.instance_rule()? {
+            _ if is_on => rule,
+            present if present == rule => InstanceRule::default(),
+            present => present,
+        };
+        self.host_rows().0.put(Table::Leases, ISOLATION_ROW.to_vec(), rule.row());
+        self.isolation.rule = Some(rule);
+        Ok(done())
     }
 
-    /// Whether the machine is isolated. Reads the row once in a batch.
+    /// Whether every input gets a fresh instance.
     pub(super) fn is_isolated(&mut self) -> Result<bool, Fault> {
-        if self.isolation.is_none() {
-            self.isolation = Some(self.call_state().is_isolated()?);
+        Ok(self.instance_rule()? == InstanceRule::Isolated)
+    }
+
+    /// Reads the row once in a batch.
+    fn instance_rule(&mut self) -> Result<InstanceRule, Fault> {
+        let rule = self.isolation.rule.map_or_else(|| self.call_state().instance_rule(), Ok)?;
+        Ok(*self.isolation.rule.insert(rule))
+    }
+
+    /// Runs the next inputs for `user`, who has sent them or pays for them.
+    pub(super) fn run_for(&mut self, user: &str) {
+        self.isolation.next = InputCaller::of(user);
+    }
+
+    /// Runs each of them apart from all others.
+    pub(super) fn run_for_unknown_caller(&mut self) {
+        self.isolation.next = InputCaller::Unknown;
+    }
+
+    /// Runs them for the owner of a lease.
+    pub(super) fn run_for_owner_of(&mut self, lease: u64) -> Result<(), Fault> {
+        if self.separates_strangers() {
+            let owner = quota::lease_owner(self.host_rows().0, lease)?;
+            self.run_for(owner.as_deref().unwrap_or_default());
         }
-        Ok(self.isolation == Some(true))
+        Ok(())
+    }
+
+    fn separates_strangers(&self) -> bool {
+        self.version >= ClusterVersion::SEPARATION && !self.is_resident()
+    }
+
+    /// Calls the guest like [`call`](Self::call), in an instance that holds no data of another caller.
+    pub(super) fn separated_call(
+        &mut self,
+        context: Context,
+        input: &Input,
+    ) -> Result<(Ending, bool), Abort> {
+        if !self.separates_strangers() {
+            return self.checked_call(context, input);
+        }
+        if !self.isolation.served.is_same(&self.isolation.next) {
+            if self.instance_rule()? == InstanceRule::Shared {
+                // The rule may end within this batch.
+                self.isolation.served = InputCaller::Unknown;
+            } else {
+                self.drop_instance();
+                self.isolation.served = self.isolation.next.clone();
+            }
+        }
+        self.call(context, input)
     }
 }

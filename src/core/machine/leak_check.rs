@@ -1,5 +1,8 @@
 //! Finds globals that carry one caller's identity into the input of another, where either is a stranger.
 //!
+//! Only batches of cluster version 10 follow this rule; `isolation` has replaced it. Do not change it: its
+//! repetitions decide results, and rolling upgrades, archives and replays apply such batches.
+//!
 //! The inputs of a batch share an instance, because a fresh one costs as much as ten commands. Once that
 //! instance has asked for a caller, the host repeats inputs of other callers in a fresh instance, until each
 //! `InputPattern` has given the same effects for a second caller. The fresh run counts. After the first

@@ -19,14 +19,14 @@
 //! - `idempotency`: applies a command with an idempotency key once, and deletes expired keys
 //! - [`outbox`]: timers, messages and webhooks; `crashes`: records crashes of inputs that no client sent
 //! - [`versions`]: the history of upgrades, the state before the last one, rollbacks and guards
-//! - `random`: the secret seed of random numbers; `isolation`: a fresh instance for every call
+//! - `random`: the secret seed of random numbers; `isolation`: the inputs that share an instance
 //! - `indexing`: inputs that wait for an index; `table_editor`: the user of `statehouse table`
 //! - `table_edits`: the conditions of that user's writes
 //! - `triggers`: applies the events of hooks and the occurrences of schedules once
 //! - `clock_step`: moves a machine's time forward or back; `erasure`: removes the host's data of an end user
 //! - `aging`: lets keys, history and kept states keep their age when that time jumps
-//! - `leak_check`: finds globals that carry one user's identity into another's input
-//! - `observation`: records whether the answer of a query can be reused
+//! - `leak_check`: the former rule for that, which batches of cluster version 10 follow
+//! - `observation`: records whether the answer of a query can be reused; `access`: the two parts of a query
 //! - `principal`: the kind, name, roles and claims of a caller; `environment`: names such as `shop@staging`
 //! - [`guest`]: the interface to a running component; `wasm` implements it, tests have their own
 //! - [`view`]: the state that a batch starts from; `storage` implements it; `sort_key`: compares its keys
@@ -34,6 +34,7 @@
 //! - [`call`]: everything that one call into a guest may do to the state, with its limits
 //! - [`outcome`]: the results that clients receive; `input_records`: each input with its cost, for operators
 
+pub mod access;
 pub mod aging;
 pub mod apply;
 pub mod batch;

@@ -28,6 +28,7 @@ pub(super) const QUESTION_PREFIX: &[u8] = b"\0?";
 #[derive(Debug, Default)]
 pub struct Observation {
     is_volatile: Cell<bool>,
+    end_ms: Cell<Option<u64>>,
 }
 
 impl Observation {
@@ -36,12 +37,26 @@ impl Observation {
         self.is_volatile.get()
     }
 
+    /// The earliest time for which the query has learned that it has not come yet.
+    pub fn end_ms(&self) -> Option<u64> {
+        self.end_ms.get()
+    }
+
     pub(super) fn note_volatile(&self) {
         self.is_volatile.set(true);
     }
 
     /// Answers the read of a reserved key, without its prefix. Later libraries may ask unknown questions.
     pub(super) fn reply(&self, question: &[u8], position: &Context) -> Option<Bytes> {
+        if let Some(digits) = question.strip_prefix(b"before:") {
+            let time_ms: u64 = str::from_utf8(digits).ok()?.parse().ok()?;
+            let is_before = position.time < time_ms;
+            // The time never decreases, so the other answer is final.
+            if is_before {
+                self.end_ms.set(Some(self.end_ms().map_or(time_ms, |end_ms| end_ms.min(time_ms))));
+            }
+            return Some(is_before.to_string().into());
+        }
         let number = match question {
             b"index" => position.index,
             b"time" => position.time,

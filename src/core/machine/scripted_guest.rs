@@ -251,20 +251,20 @@ impl Call<'_> {
                 self.say(user);
             }
             ("profile", []) => {
-                let principal = self.call_state.ask_for_user();
+                let principal = self.call_state.ask_for_user()?;
                 let profile = format!("{:?} {}", principal.roles(), principal.claims());
                 self.say(profile);
             }
-            ("ask", []) => _ = self.call_state.ask_for_user(),
+            ("ask", []) => _ = self.call_state.ask_for_user()?,
             // Asks for the user once in an instance. The arguments say where the name goes.
             ("cached-user", target) => {
-                let ask = || self.call_state.ask_for_user().name.to_owned();
+                let ask = || self.call_state.ask_for_user().unwrap().name.to_owned();
                 let user = self.instance.memory.entry("user".into()).or_insert_with(ask).clone();
                 self.use_user(user, target)?;
             }
             // The same, but asks each time.
             ("first-user", target) => {
-                let user = self.call_state.ask_for_user().name.to_owned();
+                let user = self.call_state.ask_for_user()?.name.to_owned();
                 let user = self.instance.memory.entry("user".into()).or_insert(user).clone();
                 self.use_user(user, target)?;
             }

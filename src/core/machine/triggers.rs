@@ -61,6 +61,7 @@ impl BatchRun<'_> {
         let outcome = match trigger {
             Trigger::Event(id) => {
                 self.blame_event(id);
+                self.run_for_unknown_caller();
                 self.apply_event(operation, &id.to_be_bytes())?
             }
             Trigger::Occurrence { previous_ms, at_ms } => {

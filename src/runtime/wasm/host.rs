@@ -72,6 +72,7 @@ pub fn link_host(linker: &mut Linker<Data>) -> Result<()> {
 
 /// Links the imports that only the world `stored` has.
 pub fn link_store(linker: &mut Linker<Data>) -> Result<()> {
+    link_access(linker)?;
     let mut store = linker.instance("statehouse:machine/store@0.1.0")?;
     store.func_wrap("get", |caller: Caller, (key,): (WasmList<u8>,)| get(caller, &key))?;
     store.func_wrap("get-many", |caller: Caller, (keys,): (Vec<Vec<u8>>,)| get_many(caller, &keys))?;
@@ -179,10 +180,23 @@ fn link_events(linker: &mut Linker<Data>) -> Result<()> {
     })
 }
 
+fn link_access(linker: &mut Linker<Data>) -> Result<()> {
+    let mut access = linker.instance("statehouse:machine/access@0.1.0")?;
+    access.func_wrap("grant-access", |mut caller: Caller, (verdict,): (Vec<u8>,)| {
+        call(&mut caller, verdict.len(), |state| state.grant_access(verdict))
+    })?;
+    access.func_wrap("current-verdict", |mut caller: Caller, ()| {
+        let verdict = caller.data_mut().call_state()?.verdict().map(|verdict| verdict.to_vec());
+        charge_call(&mut caller, verdict.as_ref().map_or(0, Vec::len))?;
+        Ok((verdict,))
+    })
+}
+
 fn link_identity(linker: &mut Linker<Data>) -> Result<()> {
     let mut identity = linker.instance("statehouse:machine/identity@0.1.0")?;
     identity.func_wrap("user", |mut caller: Caller, ()| {
-        let user = Some(principal(caller.data_mut())?.name.to_owned()).filter(|name| !name.is_empty());
+        let user =
+            Some(of_principal(caller.data_mut(), |it| it.name.to_owned())?).filter(|name| !name.is_empty());
         charge_call(&mut caller, user.as_ref().map_or(0, String::len))?;
         Ok((user,))
     })
@@ -191,22 +205,23 @@ fn link_identity(linker: &mut Linker<Data>) -> Result<()> {
 fn link_profile(linker: &mut Linker<Data>) -> Result<()> {
     let mut profile = linker.instance("statehouse:machine/profile@0.1.0")?;
     profile.func_wrap("roles", |mut caller: Caller, ()| {
-        let roles = principal(caller.data_mut())?.roles();
+        let roles = of_principal(caller.data_mut(), |it| it.roles())?;
         charge_call(&mut caller, roles.iter().map(String::len).sum())?;
         charge(&mut caller, roles.len() as u64 * ITEM_FUEL)?;
         Ok((roles,))
     })?;
     profile.func_wrap("claims", |mut caller: Caller, ()| {
-        let claims = principal(caller.data_mut())?.claims().to_owned();
+        let claims = of_principal(caller.data_mut(), |it| it.claims().to_owned())?;
         charge_call(&mut caller, claims.len())?;
         Ok((claims,))
     })
 }
 
-/// The sender of the call. From now on, the instance may remember it.
-fn principal(data: &mut Data) -> Result<Principal<'_>> {
+/// Reads a part of the call's sender. From now on, the instance may remember it.
+fn of_principal<R>(data: &mut Data, read: impl FnOnce(Principal) -> R) -> Result<R> {
     data.knows_user = true;
-    Ok(data.call_state()?.ask_for_user())
+    let part = data.call_state()?.ask_for_user().map(read);
+    data.trap(part)
 }
 
 fn link_leases(linker: &mut Linker<Data>) -> Result<()> {

@@ -17,6 +17,7 @@ use super::limits::{
     QUERY_TIME,
 };
 use super::module::{Exports, LoadedComponent};
+use super::parts::continue_query;
 use super::store_data::Data;
 use super::wasi::{RandomScope, Wasi};
 use crate::error::Fault;
@@ -115,7 +116,12 @@ impl WasmGuest {
             Some((live, _)) => live,
             None => self.make()?,
         };
-        Ok(WasmInstance { live, settings: self.settings, factor: 1, fuel_override: None })
+        Ok(self.instance_of(live, 1))
+    }
+
+    fn instance_of(&self, live: Live, factor: u32) -> WasmInstance {
+        let (module, seed, settings) = (self.module.clone(), self.seed, self.settings);
+        WasmInstance { live, module, seed, settings, factor, fuel_override: None }
     }
 
     fn make(&self) -> Result<Live, Fault> {
@@ -134,12 +140,7 @@ impl Guest for WasmGuest {
         }
         let module = self.module.with_stack(budget_factor)?;
         let live = Live::make(&module, self.seed, self.settings.memory_bytes_max)?;
-        Ok(Box::new(WasmInstance {
-            live,
-            settings: self.settings,
-            factor: budget_factor,
-            fuel_override: None,
-        }))
+        Ok(Box::new(self.instance_of(live, budget_factor)))
     }
 
     fn retire(&mut self, instance: Box<dyn Instance>) {
@@ -168,6 +169,9 @@ impl Guest for WasmGuest {
 /// One instance of a machine's component.
 pub struct WasmInstance {
     live: Live,
+    /// For the instance in which the second part of a query runs.
+    module: LoadedComponent,
+    seed: [u8; 32],
     settings: GuestSettings,
     factor: u32,
     /// Replaces the machine's fuel for an input.
@@ -220,7 +224,7 @@ impl WasmInstance {
 
 thread_local! {
     static INPUT_FUEL_USED: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
-    static QUERY_FUEL_USED: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+    pub(super) static QUERY_FUEL_USED: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
 }
 
 /// The fuel of the last query on this thread.
@@ -257,7 +261,13 @@ impl Instance for WasmInstance {
     }
 
     fn query(&mut self, call_state: CallState, view: QueryView, request: &[u8]) -> (CallState, Ending) {
-        self.live.query(call_state, view, request, self.settings.query)
+        let first = self.live.query(call_state, view, request, self.settings.query);
+        continue_query(first, request, |call_state| {
+            match Live::make(&self.module, self.seed, self.settings.memory_bytes_max) {
+                Ok(mut live) => live.query(call_state, view, request, self.settings.query),
+                Err(fault) => (call_state, Ending::Fault(fault)),
+            }
+        })
     }
 
     fn was_full(&self) -> bool {
@@ -389,14 +399,16 @@ impl Live {
         })
     }
 
-    /// Runs one query.
+    /// Runs one part of a query.
     pub fn query(
         &mut self,
-        call_state: CallState,
+        mut call_state: CallState,
         view: QueryView,
         request: &[u8],
         budget: Budget,
     ) -> (CallState, Ending) {
+        // An earlier attempt may have granted a verdict before it failed.
+        call_state.take_grant();
         let QueryView { index, time, .. } = view;
         let shown = if call_state.observation().is_some() { BLANK_VIEW } else { view };
         let view = wit::View { index: shown.index, time: shown.time, revision: shown.revision };

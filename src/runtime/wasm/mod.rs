@@ -12,7 +12,7 @@
 //! - [`describe`]: describes a component: its features, its WASI imports, the words in its data
 //! - [`compile`]: compiles modules, with limits, in a separate process
 //! - [`module`]: a loaded module, which is a compiled component; [`instance`]: one instance of it; [`query`]:
-//!   warm instances for queries
+//!   warm instances for queries; `parts`: the second part of a query with an access function
 //! - `shared`: compiles a component in parts, for development; `prepare`: rewrites components during a build;
 //!   `binary`: the sections that these rewrite
 //! - `memory`: the memory that the process may use
@@ -36,6 +36,7 @@ mod binary;
 mod bindings;
 mod epoch;
 mod host;
+mod parts;
 mod shared;
 mod store_data;
 mod wasi;

@@ -6,23 +6,28 @@
 //! instance is replaced after a trap, after an exceeded budget, when a memory or table is full, or after some
 //! thousands of queries. Nothing here waits: every calling thread runs its query at once.
 //!
-//! A guest may keep data in its globals. So a pool serves one machine, an instance serves one state of it,
-//! and an instance that has asked for its user serves only that user.
+//! A guest may keep data in its globals. So a pool serves one machine, and an instance serves one state of it
+//! and one verdict. It serves either one end user, or one anonymous call, or the cluster's users; of those,
+//! only one once it has asked for its user. The machine's [`InstanceRule`] can change that.
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::instance::{Budget, Live};
 use super::limits::InstancePermit;
 use super::module::LoadedComponent;
+use super::parts::continue_query;
 use crate::error::Fault;
 use crate::id::Revision;
 use crate::limit::Permit;
 use crate::machine::batch::AppliedState;
 use crate::machine::call::CallState;
 use crate::machine::guest::{Ending, QueryView};
+use crate::machine::isolation::InstanceRule;
 use crate::machine::observation::{OBSERVABLE, OBSERVE_QUERY};
+use crate::machine::principal::{CallerKind, Principal};
 use crate::machine::view::MemoryView;
 
 /// An instance is replaced after this many queries, which limits how much a guest can leak.
@@ -63,14 +68,45 @@ struct Warm {
     began_ms: u64,
     /// Changes with a rollback, after which a guest's own counter may stand for another state.
     history_first: Revision,
-    /// The user that it has asked for, with the roles and claims; empty if there was none.
+    /// The only user that it may serve, with the roles and claims; empty for calls without a user.
     user: Option<String>,
+    /// The verdict of the second parts that it runs.
+    verdict: Option<Bytes>,
+    /// The machine's rule at its first query.
+    rule: InstanceRule,
     /// The permit to keep this instance warm. Without one, it is dropped after its query.
     place: Option<InstancePermit>,
     /// The size of its memories when it was new.
     initial_bytes: usize,
     /// The growth that the permit covers.
     memory: Option<(usize, Permit)>,
+}
+
+impl Warm {
+    /// Whether it may run a query of `user`.
+    fn admits(&self, user: &str) -> bool {
+        match &self.user {
+            Some(only) => only == user,
+            None => self.rule == InstanceRule::Shared || !Principal::of(user).is_stranger(),
+        }
+    }
+
+    /// Limits its further use, after a query of `user`.
+    fn bind(&mut self, user: &str) {
+        let is_bound = match (self.rule, Principal::of(user).kind) {
+            (InstanceRule::Isolated, _) | (InstanceRule::SeparateStrangers, CallerKind::Anonymous) => {
+                self.place = None;
+                return;
+            }
+            (InstanceRule::SeparateStrangers, CallerKind::EndUser) => true,
+            (InstanceRule::SeparateStrangers, CallerKind::Trusted) | (InstanceRule::Shared, _) => {
+                self.live.knows_user()
+            }
+        };
+        if is_bound {
+            self.user.get_or_insert_with(|| user.to_owned());
+        }
+    }
 }
 
 impl QueryPool {
@@ -111,7 +147,7 @@ impl QueryPool {
         self.is_observable
     }
 
-    /// Runs one query in an instance that serves no other.
+    /// Runs one part of a query, in an instance that serves no other.
     #[doc(hidden)]
     pub fn query_once(
         &self,
@@ -137,14 +173,25 @@ impl QueryPool {
         request: &[u8],
         budget: Budget,
     ) -> (CallState, Ending) {
+        let run = |call_state| self.run_part(call_state, view, request, budget);
+        continue_query(run(call_state), request, run)
+    }
+
+    fn run_part(
+        &self,
+        call_state: CallState,
+        view: QueryView,
+        request: &[u8],
+        budget: Budget,
+    ) -> (CallState, Ending) {
         let Some(warm) = self.take(&call_state, view) else {
-            return self.query_fresh(call_state, view, request, budget);
+            return self.run_part_fresh(call_state, view, request, budget);
         };
         let (mut call_state, ending, was_full) = self.query_in(warm, call_state, view, request, budget);
         let is_own_failure = matches!(ending, Ending::Exhausted(_) | Ending::Fault(_));
         if !is_own_failure && (was_full || matches!(ending, Ending::Trapped(_))) {
             drop(call_state.take_log_lines());
-            return self.query_fresh(call_state, view, request, budget);
+            return self.run_part_fresh(call_state, view, request, budget);
         }
         (call_state, ending)
     }
@@ -158,7 +205,18 @@ impl QueryPool {
         request: &[u8],
         budget: Budget,
     ) -> (CallState, Ending) {
-        match self.make(view, call_state.history_first()) {
+        let run = |call_state| self.run_part_fresh(call_state, view, request, budget);
+        continue_query(run(call_state), request, run)
+    }
+
+    fn run_part_fresh(
+        &self,
+        call_state: CallState,
+        view: QueryView,
+        request: &[u8],
+        budget: Budget,
+    ) -> (CallState, Ending) {
+        match self.make(view, &call_state) {
             Ok(fresh) => {
                 let (call_state, ending, _) = self.query_in(fresh, call_state, view, request, budget);
                 (call_state, ending)
@@ -167,7 +225,7 @@ impl QueryPool {
         }
     }
 
-    /// Runs one query in this instance. Also returns whether a memory or table was full.
+    /// Runs one part of a query in this instance. Also returns whether a memory or table was full.
     fn query_in(
         &self,
         mut warm: Warm,
@@ -177,11 +235,12 @@ impl QueryPool {
         budget: Budget,
     ) -> (CallState, Ending, bool) {
         if warm.uses == 0 || warm.index != view.index {
-            match call_state.is_isolated() {
-                Ok(false) => warm.index = view.index,
-                Ok(true) if warm.uses == 0 => warm.place = None,
-                Ok(true) => {
-                    let (call_state, ending) = self.query_fresh(call_state, view, request, budget);
+            match call_state.instance_rule() {
+                Ok(rule) if warm.uses == 0 || rule == warm.rule => {
+                    (warm.rule, warm.index) = (rule, view.index)
+                }
+                Ok(_) => {
+                    let (call_state, ending) = self.run_part_fresh(call_state, view, request, budget);
                     return (call_state, ending, false);
                 }
                 Err(fault) => return (call_state, Ending::Fault(fault), false),
@@ -189,9 +248,7 @@ impl QueryPool {
         }
         let (call_state, ending) = warm.live.query(call_state, view, request, budget);
         warm.uses += 1;
-        if warm.live.knows_user() {
-            warm.user.get_or_insert_with(|| call_state.packed_user().to_owned());
-        }
+        warm.bind(call_state.packed_user());
         let ending = self.explained(ending, &warm.live);
         let was_full = warm.live.was_full();
         if !was_full {
@@ -225,7 +282,8 @@ impl QueryPool {
         let _dropped_after_the_lock = Vec::from_iter(self.idle.lock().extract_if(.., is_old));
     }
 
-    /// Takes an idle instance that remembers nothing of another state or user, and drops the outdated ones.
+    /// Takes an idle instance that remembers nothing of another state, user or verdict, and drops the
+    /// outdated ones.
     fn take(&self, call_state: &CallState, view: QueryView) -> Option<Warm> {
         let user = call_state.packed_user();
         let is_outdated = |warm: &mut Warm| {
@@ -235,7 +293,8 @@ impl QueryPool {
         };
         let fits = |warm: &Warm| {
             (self.checks_caches || warm.index == view.index)
-                && warm.user.as_deref().is_none_or(|it| it == user)
+                && warm.verdict.as_ref() == call_state.verdict()
+                && warm.admits(user)
         };
         let mut idle = self.idle.lock();
         let outdated = Vec::from_iter(idle.extract_if(.., is_outdated));
@@ -268,7 +327,7 @@ impl QueryPool {
         }
     }
 
-    fn make(&self, view: QueryView, history_first: Revision) -> Result<Warm, Fault> {
+    fn make(&self, view: QueryView, call_state: &CallState) -> Result<Warm, Fault> {
         let live = Live::make(&self.module, self.seed, self.memory_bytes_max)?;
         let place = self.module.engine().permit_warm(self.module.memories());
         Ok(Warm {
@@ -278,8 +337,10 @@ impl QueryPool {
             uses: 0,
             index: view.index,
             began_ms: view.time,
-            history_first,
+            history_first: call_state.history_first(),
             user: None,
+            verdict: call_state.verdict().cloned(),
+            rule: InstanceRule::default(),
             place,
         })
     }
@@ -288,6 +349,10 @@ impl QueryPool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::machine::guest::Guest;
+    use crate::machine::isolation::ISOLATION_ROW;
+    use crate::machine::principal;
+    use crate::machine::view::Table;
     use crate::wasm::testing::*;
     use std::time::Duration;
 
@@ -354,6 +419,81 @@ mod tests {
         assert_eq!(counts(asking.queries([0; 32])), [1, 1, 2, 1, 3, 2]);
         assert_eq!(counts(asking.queries([0; 32]).with_checked_caches(true)), [1, 1, 2, 1, 3, 2]);
         assert_eq!(counts(pool(COUNT)), [1, 2, 3, 4, 5, 6]);
+    }
+
+    fn stranger(name: &str) -> String {
+        let kind = if name.is_empty() { CallerKind::Anonymous } else { CallerKind::EndUser };
+        principal::pack(kind, name, &["member"], "")
+    }
+
+    #[test]
+    fn an_instance_serves_one_end_user_or_one_anonymous_query_unless_the_machine_shares_them() {
+        let users = ["ops".into(), stranger("a"), stranger("b"), stranger("a"), stranger(""), stranger("")];
+        let counts = |pool: &QueryPool, row: Option<u8>, index| {
+            let mut rows = MemoryView::default();
+            rows.put(Table::Leases, ISOLATION_ROW.into(), row.map(|byte| vec![byte].into()));
+            let (rows, view) = (Arc::new(rows), QueryView { index, ..VIEW });
+            let begin = || CallState::for_query(rows.clone(), view, &AppliedState::default());
+            Vec::from_iter(
+                users.iter().chain(&users[..1]).map(|it| count_at(pool, begin().with_user(it), view)),
+            )
+        };
+        let checking = pool(COUNT).with_checked_caches(true);
+        assert_eq!(counts(&pool(COUNT), None, 5), [1, 1, 1, 2, 1, 1, 2]);
+        assert_eq!(counts(&checking, Some(2), 5), [1, 2, 3, 4, 5, 6, 7]);
+        assert_eq!(counts(&checking, None, 6), [1, 1, 1, 2, 1, 1, 2], "the shared instance has survived");
+    }
+
+    /// Grants the request as the verdict. The second part runs `rest`.
+    fn guest_with_access(rest: &str) -> LoadedComponent {
+        let items = r#"(import "statehouse:machine/identity@0.1.0" "user" (func $user (param i32)))
+            (import "statehouse:machine/access@0.1.0" "grant-access" (func $grant (param i32 i32)))
+            (import "statehouse:machine/access@0.1.0" "current-verdict" (func $verdict (param i32)))
+            (global $count (mut i32) (i32.const 0))"#;
+        let query = format!(
+            "(call $verdict (i32.const 200))
+            (if (i32.eqz (i32.load8_u (i32.const 200))) (then
+                (global.set $count (i32.const 100))
+                (call $grant (local.get $at) (local.get $length))
+                (return (call $answer (local.get $at) (local.get $length)))))
+            {rest}"
+        );
+        load(&component_of(&guest_text(items, "(call $ok)", &query), &[], "stored-extended"))
+    }
+
+    #[test]
+    fn a_second_part_runs_apart_from_first_parts_other_verdicts_and_other_strangers() {
+        let module = guest_with_access(COUNT);
+        let (pool, a, b) = (module.queries([0; 32]), stranger("a"), stranger("b"));
+        let calls = [("", "x"), ("ops", "x"), ("", "y"), (&a, "x"), (&b, "x"), (&a, "x")];
+        let counts = calls.map(|(user, verdict)| {
+            answer(pool.query(query_frame().with_user(user), VIEW, verdict.as_bytes(), BUDGET).1)[0]
+        });
+        assert_eq!(counts, [1, 2, 1, 1, 1, 2]);
+        assert_eq!(answer(pool.query_fresh(query_frame(), VIEW, b"x", BUDGET).1)[0], 1);
+        let mut instance = module.guest([0; 32], Default::default()).instance().unwrap();
+        assert_eq!(answer(instance.query(query_frame(), VIEW, b"x").1)[0], 1);
+    }
+
+    #[test]
+    fn a_second_part_gets_its_verdict_and_can_neither_ask_for_the_user_nor_grant() {
+        let run = |rest: &str, verdict: &[u8]| {
+            guest_with_access(rest)
+                .queries([0; 32])
+                .query(query_frame().with_user("ann"), VIEW, verdict, BUDGET)
+                .1
+        };
+        let (echo, longest) =
+            ("(call $answer (i32.load (i32.const 204)) (i32.load (i32.const 208)))", [7; 1_024]);
+        assert_eq!(answer(run(echo, &longest)), longest);
+        for (rest, verdict, reason) in [
+            (echo, &[7; 1_025][..], "bytes of a verdict: 1025, at most 1024"),
+            ("(call $user (i32.const 300)) (call $ok)", b"x", "after its access function"),
+            ("(call $grant (i32.const 0) (i32.const 1)) (call $ok)", b"x", "in the second part"),
+        ] {
+            let Ending::Trapped(why) = run(rest, verdict) else { panic!("{rest} did not trap") };
+            assert!(why.contains(reason), "{why}");
+        }
     }
 
     #[test]

@@ -208,7 +208,9 @@ fn note_volatile(data: &Data) {
 }
 
 fn fill_random(data: &mut Data, bytes: &mut [u8]) -> Result<()> {
-    note_volatile(data);
+    if let Some(call_state) = &mut data.call_state {
+        call_state.note_random();
+    }
     let filled = data.wasi.fill(data.call_state.as_ref(), bytes);
     data.trap(filled.map_err(CallError::Fault))
 }

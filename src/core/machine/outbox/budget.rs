@@ -41,7 +41,9 @@ impl BatchRun<'_> {
             stored.and_then(|stored| self.deferred.owners.iter().find(|owner| owner.user == stored.user));
         let changed = changed.cloned();
         self.call_state().set_owner(changed.as_ref().or(stored));
-        self.blame(stored.map_or("", |owner| owner.user.as_str()));
+        let user = stored.map_or("", |owner| owner.user.as_str());
+        self.blame(user);
+        self.run_for(user);
     }
 
     /// Counts the command that has just ended.

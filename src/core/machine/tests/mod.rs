@@ -70,6 +70,7 @@ scripts! {
     undone_inputs
     isolation
     leaks
+    separation
     random_seeds
     fork
     timers

@@ -17,6 +17,7 @@ use crate::machine::apply::{Abort, BatchRun, done};
 use crate::machine::batch::{Act, Operation};
 use crate::machine::clock_step::ClockStep;
 use crate::machine::erasure::ErasureStep;
+use crate::machine::isolation::InstanceRule;
 use crate::machine::lease;
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::random::SeededCreate;
@@ -27,7 +28,7 @@ use crate::machine::view::View;
 #[derive(Clone, PartialEq, Eq, Message)]
 #[non_exhaustive]
 pub struct VersionStep {
-    #[prost(oneof = "VersionAct", tags = "1, 2, 3, 4, 5, 6, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21")]
+    #[prost(oneof = "VersionAct", tags = "1, 2, 3, 4, 5, 6, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22")]
     #[doc(hidden)]
     pub step: Option<VersionAct>,
 }
@@ -85,6 +86,9 @@ pub enum VersionAct {
     /// alone in its batch. From cluster version 11 on.
     #[prost(message, tag = "21")]
     Replace(Box<Replacement>),
+    /// Sets whether strangers share instances. From cluster version 11 on.
+    #[prost(bool, tag = "22")]
+    ShareInstances(bool),
 }
 
 /// The parameters of [`VersionAct::Rollback`]. The outcome is `Invalid` if they no longer fit the machine.
@@ -217,7 +221,12 @@ impl BatchRun<'_> {
             Some(VersionAct::Erase(step)) => return Ok(self.erase(step)?),
             Some(VersionAct::Replace(replacement)) => return Ok(self.replace(module, replacement)?),
             Some(VersionAct::Seed(seed)) => return Ok(self.set_seed(seed)),
-            Some(VersionAct::Isolate(is_on)) => return Ok(self.isolate(*is_on)),
+            Some(VersionAct::Isolate(is_on)) => {
+                return Ok(self.switch_rule(InstanceRule::Isolated, *is_on)?);
+            }
+            Some(VersionAct::ShareInstances(is_on)) => {
+                return Ok(self.switch_rule(InstanceRule::Shared, *is_on)?);
+            }
             Some(VersionAct::Rollback(_) | VersionAct::Create(_)) | None => {
                 return Ok(Outcome::Host(HostCode::Invalid));
             }

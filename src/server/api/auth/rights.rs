@@ -68,7 +68,7 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
         &[
             (
                 Need::OfMachine,
-                &["Configure", "SeedRandom", "Isolate", "Upgrade", "UpgradeFrom", "Delete"],
+                &["Configure", "SeedRandom", "Isolate", "ShareInstances", "Upgrade", "UpgradeFrom", "Delete"],
                 &["List", "Get", "Verify", "Replicas"],
             ),
             // A preview lists keys, so the audit log has it as it has a change.

@@ -373,6 +373,18 @@ impl Machines for GrpcServices {
         Ok(Response::new(v1::IsolateMachineResponse { index: index.0 }))
     }
 
+    async fn share_instances(
+        &self,
+        request: Request<v1::ShareInstancesRequest>,
+    ) -> GrpcResult<v1::ShareInstancesResponse> {
+        let caller = Caller::of(request.extensions());
+        let v1::ShareInstancesRequest { name, shared } = request.into_inner();
+        caller.check(&self.0.node, Right::Manage, &name)?;
+        audit::note_details(format_args!("shared: {shared}"));
+        let index = caller.through(&self.0.node).share_instances(&name, shared).await.map_err(refused)?;
+        Ok(Response::new(v1::ShareInstancesResponse { index: index.0 }))
+    }
+
     async fn describe_rollback(
         &self,
         request: Request<v1::DescribeRollbackRequest>,

@@ -25,6 +25,11 @@ impl Node {
         self.parts.machines.isolate(&self.requester, machine, is_on).await
     }
 
+    /// Sets whether strangers share the instances of a machine. Returns the index of that change.
+    pub(crate) async fn share_instances(&self, machine: &str, is_on: bool) -> Result<Index, Error> {
+        self.parts.machines.share_instances(&self.requester, machine, is_on).await
+    }
+
     /// Creates a machine from a module. Its first input is `created`; if the machine refuses it, the machine
     /// is deleted again.
     ///

@@ -1,5 +1,8 @@
 //! The runs of one replica's live queries. Equal calls share a run, finished or not, unless it asks for its
 //! user. A run lives as long as a stream holds it.
+//!
+//! A query with an access function has a run for each part. Each user has a first run, and users with equal
+//! verdicts share the second. A verdict serves a round only if it is known to hold at that round's time.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -19,10 +22,10 @@ use crate::machine::batch::AppliedState;
 use crate::messages::World;
 use crate::messages::live::LiveAnswer;
 use crate::node::module_cache::builtin;
-use crate::node::replica::Replica;
 use crate::node::replica::machine::Machine;
 use crate::node::replica::read_tracker::{PinnedState, ReadTracker, TrackedReads};
 use crate::node::replica::stored_queries::{RecordedOutcome, RecordedQuery};
+use crate::node::replica::{ReadState, Replica};
 use crate::node::work::{WorkAccount, WorkTurn};
 use crate::time;
 
@@ -31,14 +34,38 @@ const ANSWER_BYTES_MAX: usize = 1 << 20;
 const FINDABLE_MAX: usize = 4;
 /// How many subscribers report a crash that they share: a guard counts the users that it affects.
 const CRASH_REPORTS_MAX: u32 = 8;
+/// The least wait for the end of a run. The machine's time may stand still.
+const END_WAIT_MS_MIN: u64 = 20;
 
-/// One execution of a query.
+/// The state and the machine's time of a round.
+#[derive(Clone, Copy)]
+pub struct RoundPosition {
+    pub index: Index,
+    pub time_ms: u64,
+}
+
+/// The time from which a run's outcome may differ.
+#[derive(Clone, Copy)]
+struct RunEnd {
+    /// On the machine's clock.
+    time_ms: u64,
+    /// The same on the node's clock, by estimate.
+    at_ms: u64,
+}
+
+/// One execution of a query, or of one of its parts.
 pub struct LiveRun {
     pub request: Bytes,
+    /// The verdict that a second part has received.
+    pub verdict: Option<Bytes>,
     pub user: Arc<str>,
     /// Whether it has asked for its user.
     pub is_personal: bool,
+    /// Empty, if there is a `grant`.
     pub answer: LiveAnswer,
+    /// The verdict with which the query continues.
+    pub grant: Option<Bytes>,
+    end: Option<RunEnd>,
     pub reads: TrackedReads,
     /// When it ended, on the node's clock.
     pub at_ms: u64,
@@ -46,14 +73,43 @@ pub struct LiveRun {
     pub bytes: usize,
     /// When the last execution with this answer began; the maximum if the answer cannot depend on the time.
     confirmed_ns: AtomicU64,
+    /// The same on the machine's clock.
+    confirmed_time_ms: AtomicU64,
     crash_reports: AtomicU32,
     /// Of the node, and of the stranger that has caused the run.
     _memory: (Permit, Option<Permit>),
 }
 
-/// A call of one stream.
+impl LiveRun {
+    /// When it ends without a write, on the node's clock.
+    pub fn end_at_ms(&self) -> Option<u64> {
+        self.end.map(|end| end.at_ms)
+    }
+
+    /// A late answer is only late. But a late verdict would deliver rows that were written after the right
+    /// has ended, so one that has used the time holds no longer than its last execution shows.
+    fn holds_at(&self, position: RoundPosition, now_ms: u64) -> bool {
+        self.reads.holds_at(position.index)
+            && self.end.is_none_or(|end| position.time_ms < end.time_ms && now_ms < end.at_ms)
+            && (self.grant.is_none() || position.time_ms <= self.confirmed_time_ms.load(Ordering::Relaxed))
+    }
+
+    /// Whether another execution has had the same outcome.
+    pub fn has_outcome(&self, answer: &LiveAnswer, grant: &Option<Bytes>) -> bool {
+        self.answer.hash == answer.hash && self.grant == *grant
+    }
+
+    fn confirm(&self, begun_ns: u64, time_ms: u64) {
+        self.confirmed_ns.fetch_max(begun_ns, Ordering::Relaxed);
+        self.confirmed_time_ms.fetch_max(time_ms, Ordering::Relaxed);
+    }
+}
+
+/// A call of one stream, or its second part.
 pub struct SubscribedCall {
     pub request: Bytes,
+    pub verdict: Option<Bytes>,
+    /// Of the request and the verdict.
     pub digest: blake3::Hash,
     pub user: Arc<str>,
     /// That of a stranger.
@@ -62,9 +118,42 @@ pub struct SubscribedCall {
     /// A first answer must not be older than a plain query before it, also if only the time has changed.
     pub not_before_ns: u64,
     pub run: Option<Arc<LiveRun>>,
+    /// Present if `run` has granted a verdict.
+    pub second_part: Option<Box<SubscribedCall>>,
 }
 
 impl SubscribedCall {
+    pub fn parts(&self) -> impl Iterator<Item = &SubscribedCall> {
+        std::iter::successors(Some(self), |part| part.second_part.as_deref())
+    }
+
+    /// The run that has the call's answer.
+    pub fn answering_run(&self) -> Option<&Arc<LiveRun>> {
+        self.parts().filter_map(|part| part.run.as_ref()).find(|run| run.grant.is_none())
+    }
+
+    /// Sets the run of this part. Returns the part that follows.
+    pub fn set_run(&mut self, run: Option<Arc<LiveRun>>) -> Option<&mut SubscribedCall> {
+        let grant = run.as_ref().and_then(|run| run.grant.clone());
+        self.run = run;
+        if self.second_part.as_ref().map(|part| &part.verdict) != Some(&grant) {
+            self.second_part = grant.map(|verdict| {
+                Box::new(SubscribedCall {
+                    request: self.request.clone(),
+                    digest: blake3::keyed_hash(self.digest.as_bytes(), &verdict),
+                    verdict: Some(verdict),
+                    user: self.user.clone(),
+                    account: self.account.clone(),
+                    refresh_ms: self.refresh_ms,
+                    not_before_ns: self.not_before_ns,
+                    run: None,
+                    second_part: None,
+                })
+            });
+        }
+        self.second_part.as_deref_mut()
+    }
+
     fn key(&self, is_personal: bool) -> RunKey {
         (self.digest, is_personal.then(|| self.user.clone()))
     }
@@ -87,14 +176,14 @@ impl SubscribedCall {
         run.confirmed_ns.load(Ordering::Relaxed) >= self.not_before_ns
     }
 
-    fn accepts(&self, run: &LiveRun, index: Index, now_ms: u64) -> bool {
+    fn accepts(&self, run: &LiveRun, position: RoundPosition, now_ms: u64) -> bool {
         self.is_recent(run)
-            && run.reads.holds_at(index)
+            && run.holds_at(position, now_ms)
             && self.refresh_at_ms(run).is_none_or(|due_ms| now_ms < due_ms)
     }
 }
 
-/// The hash of a request, with the user of a personal run.
+/// The digest of a call, with the user of a personal run.
 type RunKey = (blake3::Hash, Option<Arc<str>>);
 
 struct PendingRun {
@@ -133,10 +222,10 @@ impl RunIndex {
         runs
     }
 
-    fn find(&self, call: &SubscribedCall, index: Index, now_ms: u64) -> Option<Arc<LiveRun>> {
+    fn find(&self, call: &SubscribedCall, position: RoundPosition, now_ms: u64) -> Option<Arc<LiveRun>> {
         let keys = [true, false].into_iter().filter_map(|is_personal| self.keys.get(&call.key(is_personal)));
         let mut runs = keys.flat_map(|runs| &runs.finished).filter_map(Weak::upgrade);
-        runs.find(|run| call.accepts(run, index, now_ms))
+        runs.find(|run| call.accepts(run, position, now_ms))
     }
 
     /// The pending run of a key at a state, which is added if there is none.
@@ -201,7 +290,8 @@ impl SharedRuns {
     /// another state published, so one at which an outdated call is running already comes first.
     pub fn choose_state(&self, calls: &[SubscribedCall], floor: Index) -> Arc<PinnedState> {
         let index = self.index.lock();
-        let outdated = calls.iter().filter(|call| call.run.as_ref().is_some_and(|it| it.reads.is_outdated()));
+        let parts = calls.iter().flat_map(SubscribedCall::parts);
+        let outdated = parts.filter(|call| call.run.as_ref().is_some_and(|it| it.reads.is_outdated()));
         let keys = outdated.filter_map(|call| index.keys.get(&call.key(call.was_personal())));
         let pending = keys.flat_map(|runs| &runs.pending).filter_map(Weak::upgrade);
         match pending.max_by_key(|pending| pending.pinned.index()) {
@@ -210,20 +300,31 @@ impl SharedRuns {
         }
     }
 
-    /// A finished run that answers a call at `index`.
-    pub fn find(&self, call: &SubscribedCall, index: Index) -> Option<Arc<LiveRun>> {
+    /// The position of a round that reads this state now.
+    pub fn position(&self, state: &ReadState) -> RoundPosition {
+        let time_ms = self.replica.time_ms(state, &self.server.context.clock);
+        RoundPosition { index: state.applied.index, time_ms }
+    }
+
+    /// A finished run that answers a call at `position`.
+    pub fn find(&self, call: &SubscribedCall, position: RoundPosition) -> Option<Arc<LiveRun>> {
         let now_ms = self.server.now_ms();
-        let own = call.run.clone().filter(|run| call.accepts(run, index, now_ms));
-        own.or_else(|| self.index.lock().find(call, index, now_ms))
+        let own = call.run.clone().filter(|run| call.accepts(run, position, now_ms));
+        own.or_else(|| self.index.lock().find(call, position, now_ms))
     }
 
     /// Runs a call at a state, or waits for an equal one.
-    pub async fn run(&self, call: &SubscribedCall, pinned: &Arc<PinnedState>) -> Result<Arc<LiveRun>, Error> {
+    pub async fn run(
+        &self,
+        call: &SubscribedCall,
+        pinned: &Arc<PinnedState>,
+        position: RoundPosition,
+    ) -> Result<Arc<LiveRun>, Error> {
         let mut is_personal = call.was_personal();
         loop {
             let pending = {
                 let mut index = self.index.lock();
-                if let Some(run) = index.find(call, pinned.index(), self.server.now_ms()) {
+                if let Some(run) = index.find(call, position, self.server.now_ms()) {
                     return Ok(run);
                 }
                 index.join(call.key(is_personal), pinned)
@@ -235,7 +336,7 @@ impl SharedRuns {
             let execute = || {
                 // It is set already if another subscriber has begun the run, and has left.
                 let _ = pending.begun.set(());
-                self.execute(call, pinned, turn)
+                self.execute(call, pinned, position, turn)
             };
             let run = pending.run.get_or_try_init(execute).await?;
             let is_foreign = run.is_personal && run.user != call.user;
@@ -279,35 +380,53 @@ impl SharedRuns {
         &self,
         call: &SubscribedCall,
         pinned: &PinnedState,
+        position: RoundPosition,
         turn: Option<WorkTurn>,
     ) -> Result<Arc<LiveRun>, Error> {
         let (server, user, request) = (&self.server, call.user.clone(), call.request.clone());
         let (state, begun_ns) = (pinned.state.clone(), server.context.clock.elapsed_ns());
         *self.latest.lock() = state.applied;
-        let query =
-            RecordedQuery { state, user: user.clone(), request: request.clone(), check_ahead_ms: None };
-        let RecordedOutcome { outcome, is_personal, reads, is_reusable } =
+        let verdict = call.verdict.clone();
+        let query = RecordedQuery {
+            state,
+            user: user.clone(),
+            request: request.clone(),
+            verdict,
+            check_ahead_ms: None,
+        };
+        let RecordedOutcome { outcome, grant, is_personal, reads, is_reusable, time_ms, end_ms } =
             server.execute(&self.machine, query, turn).await?;
         let answer = limited(LiveAnswer::new(0, outcome));
         // An equal run stays in use, so that its subscribers still share its memory and its time checks.
         let equal = self.newest(call.key(is_personal)).filter(|run| {
             run.reads.holds_at(pinned.index())
-                && run.answer.hash == answer.hash
+                && run.has_outcome(&answer, &grant)
+                && run.end.map(|end| end.time_ms) == end_ms
                 && *run.reads.reads() == reads
         });
         if let Some(run) = equal {
-            run.confirmed_ns.fetch_max(begun_ns, Ordering::Relaxed);
-            if call.accepts(&run, pinned.index(), server.now_ms()) {
+            run.confirm(begun_ns, time_ms);
+            if call.accepts(&run, position, server.now_ms()) {
                 server.context.metrics.live.time_checks.inc();
                 return Ok(run);
             }
         }
         server.context.metrics.live.runs.inc();
-        let bytes = size_of::<LiveRun>() + request.len() + answer.size_bytes() + reads.size_bytes();
+        let verdict_bytes = grant.as_ref().or(call.verdict.as_ref()).map_or(0, Bytes::len);
+        let bytes =
+            size_of::<LiveRun>() + request.len() + verdict_bytes + answer.size_bytes() + reads.size_bytes();
         let _memory = self.count_memory(call, bytes)?;
         let (reads, at_ms, crash_reports) = (pinned.track(reads), server.now_ms(), AtomicU32::new(0));
+        let end = end_ms.map(|end_ms| {
+            let wait_ms = end_ms.saturating_sub(time_ms).max(END_WAIT_MS_MIN);
+            RunEnd { time_ms: end_ms, at_ms: at_ms.saturating_add(wait_ms) }
+        });
         let run = Arc::new(LiveRun {
             request,
+            verdict: call.verdict.clone(),
+            grant,
+            end,
+            confirmed_time_ms: AtomicU64::new(time_ms),
             user,
             is_personal,
             answer,
@@ -321,7 +440,7 @@ impl SharedRuns {
         // Its keys expire by writes, and the revision in its headers would fail every check.
         let is_kv = pinned.state.applied.module.is_some_and(|it| builtin::is_kv(&server.catalog.load(), it));
         if is_reusable || is_kv && run.answer.outcome.is_ok() {
-            run.confirmed_ns.store(u64::MAX, Ordering::Relaxed);
+            run.confirm(u64::MAX, u64::MAX);
         } else {
             self.checks.add(&run);
         }

@@ -8,7 +8,7 @@ use futures_util::stream::FuturesUnordered;
 
 use super::LiveServer;
 use super::execution::reserve_resident;
-use super::runs::{SharedRuns, SubscribedCall};
+use super::runs::{LiveRun, RoundPosition, SharedRuns, SubscribedCall};
 use crate::error::Error;
 use crate::id::Index;
 use crate::limit::Permit;
@@ -77,6 +77,8 @@ impl LocalSubscription {
             refresh_ms: call.refresh_ms,
             not_before_ns: if poll.has_begun && !call.hash.is_empty() { 0 } else { now_ns },
             run: None,
+            verdict: None,
+            second_part: None,
         };
         let calls = poll.calls.iter().map(subscribe).collect();
         Ok((LocalSubscription { runs: SharedRuns::of(server, machine)?, calls, index: Index(0) }, permit))
@@ -84,12 +86,14 @@ impl LocalSubscription {
 
     /// Waits until an answer may have changed, at most until `deadline_ms` on the node's clock. Cancel safe.
     pub async fn changed(&self, deadline_ms: u64) {
-        let refreshes = self.calls.iter().filter_map(|call| call.refresh_at_ms(call.run.as_ref()?));
-        let wait_ms = refreshes.fold(deadline_ms, u64::min).saturating_sub(self.runs.server.now_ms());
-        let mut outdated = FuturesUnordered::new();
-        for call in &self.calls {
-            outdated.extend(call.run.as_ref().map(|run| run.reads.outdated()));
+        let (mut wake_ms, mut outdated) = (deadline_ms, FuturesUnordered::new());
+        for part in self.calls.iter().flat_map(SubscribedCall::parts) {
+            let Some(run) = &part.run else { continue };
+            wake_ms =
+                [part.refresh_at_ms(run), run.end_at_ms()].into_iter().flatten().fold(wake_ms, u64::min);
+            outdated.push(run.reads.outdated());
         }
+        let wait_ms = wake_ms.saturating_sub(self.runs.server.now_ms());
         tokio::select! {
             Some(()) = outdated.next() => {}
             () = tokio::time::sleep(Duration::from_millis(wait_ms)) => {}
@@ -130,29 +134,31 @@ impl LocalSubscription {
             return Err(versions::rolling_back());
         }
         if has_module(&pinned.state.applied, poll) {
-            let (mut has_run, mut bytes) = (false, 0);
+            let (position, mut has_run, mut bytes) = (runs.position(&pinned.state), false, 0);
             for call in &mut self.calls {
-                if bytes > MEMORY_BYTES_MAX {
-                    call.run = None;
-                    continue;
+                let mut next = if bytes > MEMORY_BYTES_MAX { call.set_run(None) } else { Some(call) };
+                while let Some(part) = next {
+                    let found = runs.find(part, position);
+                    if found.is_none() && std::mem::replace(&mut has_run, true) {
+                        tokio::task::yield_now().await;
+                    }
+                    let run = match found {
+                        Some(run) => run,
+                        None => Box::pin(runs.run(part, &pinned, position)).await?,
+                    };
+                    bytes += run.bytes;
+                    next = part.set_run(Some(run));
                 }
-                let found = runs.find(call, pinned.index());
-                if found.is_none() && std::mem::replace(&mut has_run, true) {
-                    tokio::task::yield_now().await;
-                }
-                let run = match found {
-                    Some(run) => run,
-                    None => Box::pin(runs.run(call, &pinned)).await?,
-                };
-                bytes += call.run.insert(run).bytes;
             }
         }
         Ok(pinned.state.applied)
     }
 
-    /// Takes finished runs, if all calls have one at `index`.
+    /// Takes finished runs of a resident machine, if all calls have one at `index`.
     fn adopt_runs_at(&mut self, index: Index) -> bool {
-        let found: Option<Vec<_>> = self.calls.iter().map(|call| self.runs.find(call, index)).collect();
+        // Its runs have neither verdicts nor ends.
+        let position = RoundPosition { index, time_ms: 0 };
+        let found: Option<Vec<_>> = self.calls.iter().map(|call| self.runs.find(call, position)).collect();
         let Some(found) = found else { return false };
         self.calls.iter_mut().zip(found).for_each(|(call, run)| call.run = Some(run));
         true
@@ -161,7 +167,7 @@ impl LocalSubscription {
     fn changes(&self, poll: &LivePoll, applied: &AppliedState) -> Vec<LiveAnswer> {
         let (mut room, mut changes) = (ANSWERS_BYTES_MAX, Vec::new());
         for (position, (call, known)) in self.calls.iter().zip(&poll.calls).enumerate() {
-            let run = call.run.as_ref().filter(|run| run.answer.size_bytes() <= room);
+            let run = call.answering_run().filter(|run| run.answer.size_bytes() <= room);
             room -= run.map_or(0, |run| run.answer.size_bytes());
             let answer = if let Some(run) = run { &run.answer } else { &no_room() };
             if answer.hash != known.hash {
@@ -176,10 +182,17 @@ impl LocalSubscription {
 
     /// Keeps the current runs until `deadline_ms`, for a stream that will subscribe again.
     pub async fn linger(mut self, deadline_ms: u64) {
-        self.calls.iter_mut().for_each(|call| call.refresh_ms = None);
+        for call in &mut self.calls {
+            call.refresh_ms = None;
+            call.second_part.iter_mut().for_each(|part| part.refresh_ms = None);
+        }
         while !self.calls.is_empty() && self.runs.server.now_ms() < deadline_ms {
             self.changed(deadline_ms).await;
-            self.calls.retain(|call| call.run.as_ref().is_some_and(|run| !run.reads.is_outdated()));
+            let now_ms = self.runs.server.now_ms();
+            let is_current = |run: &LiveRun| {
+                !run.reads.is_outdated() && run.end_at_ms().is_none_or(|end_ms| now_ms < end_ms)
+            };
+            self.calls.retain(|call| call.parts().all(|part| part.run.as_deref().is_some_and(is_current)));
         }
     }
 }

@@ -92,11 +92,12 @@ async fn stays_equal(
         state: machine.serving()?.replica.read_state(),
         user: run.user.clone(),
         request: run.request.clone(),
+        verdict: run.verdict.clone(),
         check_ahead_ms: Some(ahead_ms),
     };
     let later = server.execute(machine, query, None).await?;
     server.context.metrics.live.time_checks.inc();
     Ok(later.is_personal == run.is_personal
         && later.reads == *run.reads.reads()
-        && limited(LiveAnswer::new(0, later.outcome)).hash == run.answer.hash)
+        && run.has_outcome(&limited(LiveAnswer::new(0, later.outcome)), &later.grant))
 }

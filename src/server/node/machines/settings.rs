@@ -36,14 +36,34 @@ impl Machines {
     /// Turns a machine's isolation on or off. Returns the index of that change.
     pub async fn isolate(&self, requester: &Requester, name: &str, is_on: bool) -> Result<Index, Error> {
         self.catalog.check_version(ClusterVersion::ISOLATION, "isolated machines").await?;
+        self.change_instance_rule(requester, name, VersionAct::Isolate(is_on)).await
+    }
+
+    /// Sets whether strangers share a machine's instances. Returns the index of that change.
+    pub async fn share_instances(
+        &self,
+        requester: &Requester,
+        name: &str,
+        is_on: bool,
+    ) -> Result<Index, Error> {
+        self.catalog.check_version(ClusterVersion::SEPARATION, "separate instances for end users").await?;
+        self.change_instance_rule(requester, name, VersionAct::ShareInstances(is_on)).await
+    }
+
+    async fn change_instance_rule(
+        &self,
+        requester: &Requester,
+        name: &str,
+        act: VersionAct,
+    ) -> Result<Index, Error> {
         let found = self.router.find_ready(name).await?;
         if found.world == World::Resident {
             return Err(Error::Invalid(format!(
                 "the machine {name:?} is resident, so its memory is its state: only a stored machine can \
-                 have a fresh instance for every call"
+                 have separate instances"
             )));
         }
-        self.propose_change(requester, found.record.group(), VersionAct::Isolate(is_on)).await
+        self.propose_change(requester, found.record.group(), act).await
     }
 
     async fn propose_change(

@@ -14,6 +14,7 @@ use super::read_set::{ReadSet, RecordingView};
 use super::{ReadState, Replica};
 use crate::error::Error;
 use crate::id::Digest;
+use crate::machine::access;
 use crate::machine::call::CallState;
 use crate::machine::guest::{Ending, QueryView};
 use crate::machine::observation::Observation;
@@ -46,24 +47,41 @@ pub struct RecordedQuery {
     pub state: Arc<ReadState>,
     pub user: Arc<str>,
     pub request: Bytes,
+    /// For the second part of a query with an access function.
+    pub verdict: Option<Bytes>,
     /// For a time check, which is neither logged nor counted: how far its clock is ahead.
     pub check_ahead_ms: Option<u64>,
 }
 
-/// The outcome of a recorded query, and what it depends on.
+/// The outcome of one part of a recorded query, and what it depends on.
 pub struct RecordedOutcome {
+    /// An empty answer, if there is a `grant`.
     pub outcome: LiveOutcome,
+    /// The verdict with which the query continues.
+    pub grant: Option<Bytes>,
     /// Whether it has asked for its user.
     pub is_personal: bool,
     pub reads: ReadSet,
-    /// Whether the node has observed that only its reads and its user can change the outcome.
+    /// Whether the node has observed that only its reads, its user and `end_ms` can change the outcome.
     pub is_reusable: bool,
+    /// The machine's time in this run, if the guest can learn it.
+    pub time_ms: u64,
+    /// The machine's time from which the outcome may differ.
+    pub end_ms: Option<u64>,
 }
 
 impl RecordedOutcome {
     /// The outcome of a run that has received its position.
     pub fn unobserved(outcome: LiveOutcome, is_personal: bool, reads: ReadSet) -> RecordedOutcome {
-        RecordedOutcome { outcome, is_personal, reads, is_reusable: false }
+        RecordedOutcome {
+            outcome,
+            grant: None,
+            is_personal,
+            reads,
+            is_reusable: false,
+            time_ms: 0,
+            end_ms: None,
+        }
     }
 }
 
@@ -155,7 +173,8 @@ impl StoredQueries {
         answered(&read_state.applied, ending)
     }
 
-    /// Runs a live query, and records its reads. Returns `None` if a short attempt does not suffice.
+    /// Runs one part of a live query, and records its reads. Returns `None` if a short attempt does not
+    /// suffice.
     pub fn query_recorded(
         &self,
         replica: &Replica,
@@ -173,7 +192,7 @@ impl StoredQueries {
         kind: CallKind,
         replica: &Replica,
         context: &NodeContext,
-        RecordedQuery { state, user, request, check_ahead_ms }: &RecordedQuery,
+        RecordedQuery { state, user, request, verdict, check_ahead_ms }: &RecordedQuery,
         attempt: LiveBudget,
     ) -> Result<Option<RecordedOutcome>, Error> {
         let (LiveBudget::Short(budget) | LiveBudget::Full(budget)) = attempt;
@@ -196,14 +215,14 @@ impl StoredQueries {
             return Ok(None);
         }
         let (pool, run) = (self.pools.ready(module)?, QueryRun::begin(kind, replica, context));
-        let is_live = kind == CallKind::Live;
-        // Those who share the run must not learn the random bytes of its user's other queries.
-        let label = if is_live { blake3::hash(request).to_string() } else { String::new() };
-        let begun = CallState::for_query(view, seen, &state.applied).with_user(user).with_random_label(label);
-        let (mut call_state, ending) = match pool.1.is_observable() {
-            true => pool.1.query_once(begun.with_observation(Observation::default()), seen, request, budget),
-            false => pool.1.query_fresh(begun, seen, request, budget),
-        };
+        let mut begun = CallState::for_query(view, seen, &state.applied).with_user(user);
+        if let Some(verdict) = verdict {
+            begun = begun.with_verdict(verdict.clone(), request);
+        }
+        if pool.1.is_observable() {
+            begun = begun.with_observation(Observation::default());
+        }
+        let (mut call_state, ending) = pool.1.query_once(begun, seen, request, budget);
         self.long_when_fresh.set(request, last_query_fuel() >= SHORT_QUERY_FUEL);
         if !is_final(&ending) {
             return Ok(None);
@@ -213,11 +232,17 @@ impl StoredQueries {
         let is_reusable = matches!(ending, Ending::Answer(_) | Ending::Refused(_))
             && call_state.observation().is_some_and(|observation| !observation.is_volatile())
             && lines.is_empty();
+        let grant = access::granted(&mut call_state, &ending);
         if check_ahead_ms.is_none() {
-            let user = if is_personal || !is_live { &**user } else { "" };
-            run.end(&state.applied, (user, &request[..]), lines, &ending);
+            let asked = (if is_personal || kind != CallKind::Live { &**user } else { "" }, &request[..]);
+            match grant {
+                Some(_) => run.end_first_part(&state.applied, asked, lines),
+                None => run.end(&state.applied, asked, lines, &ending),
+            }
         }
-        Ok(Some(RecordedOutcome { is_reusable, ..recorded(ending, is_personal) }))
+        let ending = if grant.is_some() { Ending::Answer(Bytes::new()) } else { ending };
+        let (time_ms, end_ms) = (seen.time, call_state.observation().and_then(Observation::end_ms));
+        Ok(Some(RecordedOutcome { grant, is_reusable, time_ms, end_ms, ..recorded(ending, is_personal) }))
     }
 
     fn query_natively(

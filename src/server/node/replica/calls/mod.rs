@@ -230,6 +230,22 @@ impl<'a> QueryRun<'a> {
         lines: Vec<LogLine>,
         ending: &Ending,
     ) {
+        self.report(applied, (user, request), lines, ending, true);
+    }
+
+    /// Logs the lines of a first part that has granted a verdict. The second part counts as the call.
+    pub fn end_first_part(self, applied: &AppliedState, asked: (&str, &[u8]), lines: Vec<LogLine>) {
+        self.report(applied, asked, lines, &Ending::Answer(Default::default()), false);
+    }
+
+    fn report(
+        self,
+        applied: &AppliedState,
+        (user, request): (&str, &[u8]),
+        lines: Vec<LogLine>,
+        ending: &Ending,
+        is_counted: bool,
+    ) {
         let QueryRun { kind, replica, context, begun_ns } = self;
         let (result, crash) = match ending {
             Ending::Answer(_) => (CallResult::Answered, None),
@@ -240,7 +256,7 @@ impl<'a> QueryRun<'a> {
         let cost = Cost { time_ns: context.clock.elapsed_ns() - begun_ns, fuel: last_query_fuel() };
         let call = EndedCall { module: applied.module, kind, bytes: request, result, cost };
         let time_ms = || context.cluster_clock.wall_ms();
-        if !applied.module.is_some_and(is_known_kv) {
+        if is_counted && !applied.module.is_some_and(is_known_kv) {
             replica.calls.figures.count(&call, true, time_ms, context);
         }
         if crash.is_some() || !lines.is_empty() {

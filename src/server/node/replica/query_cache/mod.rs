@@ -1,8 +1,9 @@
 //! Keeps the outcomes of a node's queries, for as long as no write touches what they have read.
 //!
 //! Promises: an outcome serves only an equal request to the same replica, at an index at which its reads
-//! hold. One that has asked for its user serves only an equal user, roles and claims. All machines share one
-//! budget of memory, in which the CLOCK algorithm makes room.
+//! hold. One that has asked for its user serves only an equal user, roles and claims. The two parts of a
+//! query with an access function have an entry each. All machines share one budget of memory, in which the
+//! CLOCK algorithm makes room.
 //!
 //! # Layout
 //! - `admission`: selects the queries that are worth recording
@@ -58,15 +59,39 @@ impl QueryKey {
         let shared: Hash = hasher.finalize().into();
         QueryKey { shared, personal: blake3::keyed_hash(&shared, user.as_bytes()).into() }
     }
+
+    /// The key of the query's second part, which is the same for all users with this verdict.
+    pub fn second_part(&self, verdict: &[u8]) -> QueryKey {
+        // No user's text begins with this byte.
+        let shared =
+            blake3::Hasher::new_keyed(&self.shared).update(&[0xff]).update(verdict).finalize().into();
+        QueryKey { shared, personal: shared }
+    }
 }
 
 /// How a run has ended.
-type CachedOutcome = Result<Bytes, Refusal>;
+#[derive(Clone)]
+pub enum CachedOutcome {
+    Ended(Result<Bytes, Refusal>),
+    /// The query continues with this verdict.
+    Granted(Bytes),
+}
+
+impl CachedOutcome {
+    fn size_bytes(&self) -> usize {
+        match self {
+            CachedOutcome::Ended(Ok(bytes)) | CachedOutcome::Granted(bytes) => bytes.len(),
+            CachedOutcome::Ended(Err(refusal)) => refusal.message.len(),
+        }
+    }
+}
 
 struct CacheEntry {
     hash: Hash,
     outcome: CachedOutcome,
     reads: TrackedReads,
+    /// The machine's time at which it ends.
+    end_ms: Option<u64>,
     bytes: usize,
     /// Whether it had a hit since the hand last passed it.
     is_referenced: bool,
@@ -87,9 +112,9 @@ struct Entries {
 }
 
 impl Entries {
-    fn hit(&mut self, hash: &Hash, index: Index) -> Option<CachedOutcome> {
+    fn hit(&mut self, hash: &Hash, index: Index, time_ms: impl Fn() -> u64) -> Option<CachedOutcome> {
         let entry = &mut self.ring[*self.positions.get(hash)?];
-        if !entry.reads.holds_at(index) {
+        if !entry.reads.holds_at(index) || entry.end_ms.is_some_and(|end_ms| time_ms() >= end_ms) {
             return None;
         }
         (entry.is_referenced, entry.used_ms) = (true, self.now_ms);
@@ -153,26 +178,34 @@ impl QueryCache {
         QueryCache { entries: Mutex::default(), admission: Admission::default(), bytes_max, bytes }
     }
 
-    /// The outcome of a query at `index`, which must have been published.
-    pub fn get(&self, key: &QueryKey, index: Index) -> Option<CachedOutcome> {
+    /// The outcome of a query at `index`, which must have been published, and at the machine's time.
+    pub fn get(&self, key: &QueryKey, index: Index, time_ms: impl Fn() -> u64) -> Option<CachedOutcome> {
         let mut entries = self.entries.lock();
-        let outcome = entries.hit(&key.personal, index).or_else(|| entries.hit(&key.shared, index))?;
+        let outcome = entries
+            .hit(&key.personal, index, &time_ms)
+            .or_else(|| entries.hit(&key.shared, index, &time_ms))?;
         drop(entries);
         self.admission.note_hit(key);
         Some(outcome)
     }
 
     /// Keeps the outcome of a run, unless it is too large or outdated already.
-    pub fn insert(&self, key: &QueryKey, is_personal: bool, outcome: CachedOutcome, reads: TrackedReads) {
-        let outcome_bytes = outcome.as_ref().map_or_else(|refusal| refusal.message.len(), Bytes::len);
-        let bytes = ENTRY_OVERHEAD_BYTES + outcome_bytes + reads.reads().size_bytes();
+    pub fn insert(
+        &self,
+        key: &QueryKey,
+        is_personal: bool,
+        outcome: CachedOutcome,
+        reads: TrackedReads,
+        end_ms: Option<u64>,
+    ) {
+        let bytes = ENTRY_OVERHEAD_BYTES + outcome.size_bytes() + reads.reads().size_bytes();
         if bytes > self.bytes_max / ENTRIES_MIN || reads.is_outdated() {
             return;
         }
         let hash = if is_personal { key.personal } else { key.shared };
         self.change(|entries| {
             let used_ms = entries.now_ms;
-            let entry = CacheEntry { hash, outcome, reads, bytes, is_referenced: false, used_ms };
+            let entry = CacheEntry { hash, outcome, reads, end_ms, bytes, is_referenced: false, used_ms };
             entries.insert(entry, self.bytes_max)
         });
     }

@@ -141,7 +141,10 @@ fn draw_request(subject: &Subject, state: &State, now_ms: u64, rng: &mut Rng) ->
         9 => VersionAct::Confirm(()).into(),
         10..12 => Act::OpenSession(Grant { ttl_ms: 100_000, id: 0 }).into(),
         12 => VersionAct::Seed(vec![rng.below(256) as u8; 32]).into(),
-        13 => VersionAct::Isolate(rng.below(2) == 0).into(),
+        13 => match rng.below(4) {
+            flag @ 0..2 => VersionAct::Isolate(flag == 0).into(),
+            flag => VersionAct::ShareInstances(flag == 2).into(),
+        },
         14..21 if subject.world == World::Stored => VersionAct::Tripwire(tripwire::proposed()).into(),
         14..17 => Replacement::new(Digest([1 + rng.below(4) as u8; 32]), state.applied.module).operation(),
         _ => Operation { user: draw_user(rng), ..Operation::command(draw_input(subject.world, rng).into()) },

@@ -8,7 +8,7 @@ use super::replica::State;
 use super::tripwire::TripwireModel;
 use crate::id::{Digest, Revision};
 use crate::machine::batch::{Act, Batch, Operation, Upgrade};
-use crate::machine::isolation::is_isolated;
+use crate::machine::isolation::InstanceRule;
 use crate::machine::lease;
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
 use crate::machine::principal::{CallerKind, Principal};
@@ -52,7 +52,7 @@ pub(super) struct Oracle {
     time_ms: u64,
     /// No rollback changes these two.
     seed: Option<Vec<u8>>,
-    is_isolated: bool,
+    instance_rule: InstanceRule,
     pub tripwire: TripwireModel,
     pub counts: Counts,
 }
@@ -73,7 +73,7 @@ impl Oracle {
             lost_revision: None,
             time_ms: 0,
             seed: None,
-            is_isolated: false,
+            instance_rule: InstanceRule::default(),
             tripwire: TripwireModel::default(),
             counts,
         }
@@ -101,7 +101,7 @@ impl Oracle {
             assert_eq!(history.previous(), self.present.earlier.last().copied(), "the previous module");
         }
         assert_eq!(state.rows.get(Table::Leases, SEED_ROW).expect("memory has no faults"), self.seed);
-        assert_eq!(is_isolated(&*state.rows).expect("memory has no faults"), self.is_isolated);
+        assert_eq!(InstanceRule::read(&*state.rows).expect("memory has no faults"), self.instance_rule);
         if state.applied.is_rolling_back {
             assert!(self.lost_revision.is_some(), "a rollback began by itself");
             return;
@@ -146,7 +146,10 @@ impl Oracle {
                 (VersionAct::Replace(replacement), _) => self.replace(replacement, outcome),
                 (VersionAct::Confirm(()), _) => (self.kept, self.guard, self.has_alarm) = (None, None, false),
                 (VersionAct::Seed(seed), _) => self.seed = Some(seed.clone()),
-                (VersionAct::Isolate(is_on), Outcome::Ok(_)) => self.is_isolated = *is_on,
+                (VersionAct::Isolate(is_on), Outcome::Ok(_)) => self.switch(InstanceRule::Isolated, *is_on),
+                (VersionAct::ShareInstances(is_on), Outcome::Ok(_)) => {
+                    self.switch(InstanceRule::Shared, *is_on)
+                }
                 (
                     VersionAct::Continue(())
                     | VersionAct::Create(_)
@@ -157,7 +160,8 @@ impl Oracle {
                     | VersionAct::Build(_)
                     | VersionAct::AbandonBuild(_)
                     | VersionAct::Erase(_)
-                    | VersionAct::Isolate(_),
+                    | VersionAct::Isolate(_)
+                    | VersionAct::ShareInstances(_),
                     _,
                 ) => {}
             },
@@ -228,6 +232,14 @@ impl Oracle {
         self.start_guard(upgrade);
         (self.last_upgrade, self.has_alarm) = (Some((upgrade.clone(), is_same)), false);
         self.run(&upgrade.argument);
+    }
+
+    fn switch(&mut self, rule: InstanceRule, is_on: bool) {
+        if is_on {
+            self.instance_rule = rule;
+        } else if self.instance_rule == rule {
+            self.instance_rule = InstanceRule::default();
+        }
     }
 
     /// A replacement changes the module and nothing else, also during a rollback.

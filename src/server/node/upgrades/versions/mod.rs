@@ -81,14 +81,15 @@ impl Versions {
         }
     }
 
-    /// A machine's status at `index` or later; `None` if it has neither a history nor isolation, or if no
-    /// replica answers at once. Wakes no Raft group.
+    /// A machine's status at `index` or later; `None` if it has neither a history nor a rule for instances,
+    /// or if no replica answers at once. Wakes no Raft group.
     pub async fn describe(&self, name: &str, index: Index) -> Option<VersionStatus> {
         let is_supported = self.catalog.load().version() >= ClusterVersion::ROLLBACKS;
         let found = self.registry.get(name).filter(|found| is_supported && found.record.ready)?;
         let query = VersionsQuery { min_index: Some(index.0), ..VersionsQuery::default() };
         let answer = tokio::time::timeout(DESCRIBE_TIMEOUT, self.read(&found, query)).await.ok()?.ok()?;
-        Some(answer.status).filter(|status| status.last_index > 0 || status.isolated)
+        Some(answer.status)
+            .filter(|status| status.last_index > 0 || status.isolated || status.shares_instances)
     }
 
     /// A machine's status, and its creation and the changes of its module, oldest first.

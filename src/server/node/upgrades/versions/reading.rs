@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::catalog::MachineRecord;
 use crate::construct;
 use crate::error::Fault;
-use crate::machine::isolation::is_isolated;
+use crate::machine::isolation::InstanceRule;
 use crate::machine::outbox::Accounts;
 use crate::machine::versions::{
     self, CHANGES_MAX, Effects, History, KeptState, KeptView, KeyChange, Safeguards,
@@ -105,7 +105,8 @@ impl Reading<'_> {
                 failed: alarm.has_failed,
             })),
             rolling_back: applied.is_rolling_back,
-            isolated: is_isolated(&*self.state.view)?,
+            isolated: InstanceRule::read(&*self.state.view)? == InstanceRule::Isolated,
+            shares_instances: InstanceRule::read(&*self.state.view)? == InstanceRule::Shared,
         }))
     }
 
