@@ -49,6 +49,8 @@ pub(super) const PROJECT: &[File] = files! {
     "gen/host/host_wasm.go" <- "templates/typed/go/gen/host/host_wasm.go",
     "gen/wit/runtime/runtime_wasm.go" <- "templates/go/gen/wit/runtime/runtime.go",
     "gen/wit/types/types_wasm.go" <- "templates/go/gen/wit/types/types.go",
+    "gen/statehouse_machine_access/bindings_wasm.go" <-
+        "templates/go/stored/gen/statehouse_machine_access/wit_bindings.go",
     "gen/statehouse_machine_store/bindings_wasm.go" <-
         "templates/go/stored/gen/statehouse_machine_store/wit_bindings.go",
     "gen/statehouse_machine_store/direct_wasm.go" <-
@@ -74,6 +76,7 @@ pub(super) const PROJECT: &[File] = files! {
     "statehouse/wit/reader.go" <- "sdk-go/wit/reader.go",
     "statehouse/wit/schema.go" <- "sdk-go/wit/schema.go",
     "statehouse/wit/wit.go" <- "sdk-go/wit/wit.go",
+    "statehouse/guest/access.go" <- "sdk-go/guest/access.go",
     "statehouse/guest/atomic.go" <- "sdk-go/guest/atomic.go",
     "statehouse/guest/calls.go" <- "sdk-go/guest/calls.go",
     "statehouse/guest/context.go" <- "sdk-go/guest/context.go",
@@ -98,6 +101,7 @@ pub(super) const PROJECT: &[File] = files! {
     "statehouse/guest/sweep.go" <- "sdk-go/guest/sweep.go",
     "statehouse/guest/table.go" <- "sdk-go/guest/table.go",
     "statehouse/guest/versions.go" <- "sdk-go/guest/versions.go",
+    "statehouse/guest/guesttest/access.go" <- "sdk-go/guest/guesttest/access.go",
     "statehouse/guest/guesttest/caller.go" <- "sdk-go/guest/guesttest/caller.go",
     "statehouse/guest/guesttest/globals.go" <- "sdk-go/guest/guesttest/globals.go",
     "statehouse/guest/guesttest/guesttest.go" <- "sdk-go/guest/guesttest/guesttest.go",
@@ -105,7 +109,6 @@ pub(super) const PROJECT: &[File] = files! {
     "statehouse/guest/guesttest/outbox.go" <- "sdk-go/guest/guesttest/outbox.go",
     "statehouse/guest/guesttest/replay.go" <- "sdk-go/guest/guesttest/replay.go",
     "statehouse/guest/guesttest/state.go" <- "sdk-go/guest/guesttest/state.go",
-    "statehouse/lint/access.go" <- "sdk-go/lint/access.go",
     "statehouse/lint/calls.go" <- "sdk-go/lint/calls.go",
     "statehouse/lint/globals.go" <- "sdk-go/lint/globals.go",
     "statehouse/lint/lint.go" <- "sdk-go/lint/lint.go",
