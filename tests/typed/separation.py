@@ -2,9 +2,9 @@
 
     STATEHOUSE=... python3 tests/typed/separation.py COMPONENT [--seed N] [--without-access]
 
-The component is a language's machine `leaky`, whose functions append their caller, arguments and rows to a global
-list, and answer with it. One user's calls may share an instance. So each answer must have only that user's own notes,
-followed by exactly the notes of a fresh instance. An anonymous caller gets only the latter.
+The component is a language's machine `leaky`, whose functions append their caller, arguments and rows to a
+global list, and answer with it. One user's calls may share an instance. So each answer must have only that
+user's own notes, followed by exactly the notes of a fresh instance. An anonymous caller gets only the latter.
 
 `--without-access` is for a machine without the queries `board` and `nosy`, which also runs on release 0.5.0.
 """
@@ -335,7 +335,7 @@ def check(folder: Path, component: Path, seed: int = 1, has_access: bool = True)
         assert joined > 0, "no batch had two commands"
         plain = sum(caller.answer_count for caller in callers)
         live = sum(caller.live_count() for caller in callers)
-        return f"seed {seed}: {plain} answers, {hits:.0f} hits, {joined:.0f} commands joined a batch, {live} live answers"
+        return f"seed {seed}: {plain} answers, {live} live ones, {hits:.0f} hits, {joined:.0f} batched"
 
 
 if __name__ == "__main__":

@@ -115,10 +115,9 @@ class Decorator:
             raise DeclarationError(f"{place}: only a @query has `access`: check the caller in its body")
         access = None if decide is _NO_ACCESS else Access(decide, function)
         declared.append(Declaration(self._kind, refuses, place, function, former, access))
-        if self._kind != "query":
-            marked = atomic.atomic(function)
-        else:
-            marked = access.entry() if access else function
+        marked = function if self._kind == "query" else atomic.atomic(function)
+        if access:
+            marked = access.entry()
         vars(marked)["__statehouse__"] = declared[-1]
         return marked
 
