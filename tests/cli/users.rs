@@ -11,6 +11,7 @@ pub mod provider;
 mod room;
 mod strangers;
 mod streams;
+mod trust;
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -10,7 +10,7 @@ use tonic::transport::Uri;
 
 use super::FileUse;
 use super::item::{FileItem, unknown};
-use crate::cli::{Usage, client_urls, destination, duration, users};
+use crate::cli::{Usage, client_urls, destination, duration, output, users};
 use crate::client::span;
 use crate::interface::Interface;
 use crate::machine::environment;
@@ -282,6 +282,10 @@ fn issuer(name: &str, item: &FileItem, roles: &[RoleRecord]) -> Result<Issuer, U
                 }
             })?;
         issuer.rules_mut().requirements = requirements.into_iter().flatten().collect();
+    }
+    let warnings = oidc::check_deciding_claims(&issuer).map_err(|why| item.error(why))?;
+    if item.file.purpose == FileUse::Deployment {
+        warnings.iter().for_each(|warning| output::notice(format_args!("warning: {warning}")));
     }
     Ok(issuer)
 }

@@ -101,7 +101,7 @@ struct IssuerOptions {
     /// Refuse tokens that do not meet this condition, such as CLAIM=VALUE,... or CLAIM!=VALUE (repeatable)
     #[arg(long = "require", value_name = "CONDITION")]
     requirements: Vec<String>,
-    /// The claim that identifies a user, instead of `sub`
+    /// The claim that identifies a user, instead of `sub`; `CLAIM per CLAIM` adds the user's tenant
     #[arg(long, value_name = "CLAIM", value_parser = NonEmptyStringValueParser::new())]
     user_claim: Option<String>,
     /// Confirm that each user's id means the same person as before, despite another provider or user claim
@@ -159,6 +159,9 @@ impl IssuerOptions {
         }
         self.limits.apply(&mut issuer.limits, false)?;
         oidc::check_issuer(&issuer).map_err(Usage)?;
+        for warning in oidc::check_deciding_claims(&issuer).map_err(Usage)? {
+            output::notice(format_args!("warning: {warning}"));
+        }
         Ok(issuer)
     }
 }

@@ -4,10 +4,17 @@
 
 use serde_json::Value;
 
-use super::{claims, quoted};
+use super::{claims, quoted, trust};
 
-/// The claims that list OAuth's scopes in one text, separated by spaces.
-pub(super) const SCOPE_CLAIMS: [&str; 2] = ["scope", "scp"];
+/// The separator of a claim that has a list in one text: OAuth's scopes, and Clerk's permissions, features
+/// and plans.
+pub(super) fn separator(claim: &str) -> Option<char> {
+    match claim {
+        "scope" | "scp" => Some(' '),
+        "o.per" | "fea" | "pla" => Some(','),
+        _ => None,
+    }
+}
 
 /// Tests that must all pass.
 pub struct ClaimCondition<'t>(Vec<ClaimTest<'t>>);
@@ -46,6 +53,28 @@ impl<'t> ClaimCondition<'t> {
     /// The names of the claims that it tests.
     pub fn claims(&self) -> impl Iterator<Item = &'t str> {
         self.0.iter().map(|test| test.claim)
+    }
+
+    /// The only value of a claim that it admits.
+    pub(super) fn only_value(&self, claim: &str) -> Option<&str> {
+        self.0.iter().find_map(|test| match &test.alternatives[..] {
+            [ValuePattern::Exact(value)] if test.claim == claim && !test.is_negated => Some(value.as_str()),
+            _ => None,
+        })
+    }
+
+    /// Checks that the provider vouches for each tested claim. A condition that tests a claim's flag decides
+    /// about that flag itself.
+    pub(super) fn check_trust(&self, all: &Value) -> Result<(), String> {
+        for claim in self.claims() {
+            trust::check_author(claim)?;
+            if let Some(flag) = trust::unverified_flag_of_value(all, claim)?
+                && self.claims().all(|tested| tested != flag)
+            {
+                return Err(trust::unverified(claim, &flag));
+            }
+        }
+        Ok(())
     }
 
     /// For each test that fails: its claim, and a value that would pass. Two numbers in a row give the same
@@ -105,8 +134,13 @@ impl<'t> ClaimTest<'t> {
         match value {
             Value::Null => false,
             Value::Array(items) => items.iter().any(|item| self.matches(item)),
-            Value::String(text) if SCOPE_CLAIMS.contains(&self.claim) => text.split(' ').any(is_listed),
-            Value::String(text) => is_listed(text),
+            // Cognito sends its flags as texts.
+            Value::String(text) if text == "false" => self.matches(&Value::Bool(false)),
+            Value::String(text) => match separator(self.claim) {
+                Some(',') => is_listed(text) || text.split(',').map(str::trim).any(is_listed),
+                Some(separator) => text.split(separator).any(is_listed),
+                None => is_listed(text),
+            },
             // Providers send `false`, like the empty text, for a value that the user lacks.
             Value::Bool(false) => {
                 self.alternatives.iter().any(|it| matches!(it, ValuePattern::Exact(text) if text == "false"))

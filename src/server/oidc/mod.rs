@@ -5,7 +5,8 @@
 //! # Layout
 //! - `discovery`: fetches a provider's keys; `keys`: reads key sets
 //! - `token`: verifies tokens; `cache`: remembers the verified ones
-//! - `parties`: chooses a token's issuer; `claims`: derives its user; `condition`: tests its claims
+//! - `parties`: chooses a token's issuer; `names`: derives its user's name; `claims`: the user's roles
+//! - `condition`: tests claims; `trust`: knows the claims that give no right
 //! - `sample`: invents users for simulations
 
 mod cache;
@@ -13,20 +14,24 @@ mod claims;
 mod condition;
 mod discovery;
 mod keys;
+mod names;
 mod parties;
 mod sample;
 #[cfg(test)]
 mod tests;
 mod token;
+mod trust;
 
 pub(crate) use self::cache::TokenCache;
 pub(crate) use self::claims::CHOSEN_CLAIMS;
 pub use self::condition::ClaimCondition;
 pub(crate) use self::discovery::Discovery;
 pub use self::keys::parse_key_set;
+pub(crate) use self::names::{TENANT_CLAIMS, check_tenant_of, has_tenant_claim};
 pub use self::sample::SampleUser;
 pub use self::token::EndUser;
 pub(crate) use self::token::{UnverifiedToken, is_foreign};
+pub use self::trust::check_deciding_claims;
 use crate::access::{DEVELOPMENT_ISSUER, Issuer, StrangerLimits};
 use crate::machine::environment;
 
@@ -69,6 +74,7 @@ pub fn check_issuer(issuer: &Issuer) -> Result<(), String> {
 fn check_rules(issuer: &Issuer) -> Result<(), String> {
     let rules = issuer.rules();
     check_text("user claim", issuer.user_claim(), ITEM_BYTES_MAX)?;
+    names::UserClaim::parse(issuer.user_claim())?;
     if !rules.keys_url.is_empty() {
         check_text("URL of the keys", &rules.keys_url, URL_BYTES_MAX)?;
         if issuer.has_fixed_keys {

@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 
 use super::ClaimCondition;
 use super::claims::UserProfile;
-use super::condition::SCOPE_CLAIMS;
+use super::condition::separator;
 use crate::access::Issuer;
 
 /// The claims that providers send as lists end so.
@@ -43,11 +43,11 @@ impl SampleUser {
 /// Changes the claims that fail a condition.
 fn meet(all: &mut Value, condition: &str, number: usize) -> Result<(), String> {
     for (claim, text) in ClaimCondition::parse(condition)?.samples(all, number) {
-        match &mut all[claim] {
-            Value::Array(items) => items.push(text.into()),
-            Value::String(scopes) if SCOPE_CLAIMS.contains(&claim) => *scopes += &format!(" {text}"),
-            value if LIST_CLAIMS.iter().any(|end| claim.ends_with(end)) => *value = vec![text].into(),
-            value => *value = text.parse().map_or_else(|_| Value::from(text.as_str()), Value::Bool),
+        match (&mut all[claim], separator(claim)) {
+            (Value::Array(items), _) => items.push(text.into()),
+            (Value::String(list), Some(separator)) => *list += &format!("{separator}{text}"),
+            (value, _) if LIST_CLAIMS.iter().any(|end| claim.ends_with(end)) => *value = vec![text].into(),
+            (value, _) => *value = text.parse().map_or_else(|_| Value::from(text.as_str()), Value::Bool),
         }
     }
     Ok(())

@@ -7,9 +7,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::Value;
 
-use super::claims::{self, UserProfile};
+use super::claims::UserProfile;
 use super::parties::TokenParties;
-use super::{keys, lacks, quoted};
+use super::{keys, lacks, names, quoted};
 use crate::access::{DEVELOPMENT_ISSUER, Issuer, PublicKey};
 
 /// Maximum length of a token.
@@ -65,6 +65,15 @@ impl EndUser {
             return Err("the token now belongs to another issuer: log in again".into());
         }
         Ok(())
+    }
+
+    /// Checks that no user of another tenant has this user's name.
+    pub(crate) fn check_tenant(&self, present: &Arc<Issuer>) -> Result<(), String> {
+        if self.profile_for(present)?.has_unnamed_tenant {
+            Err(names::unnamed_tenant(present))
+        } else {
+            Ok(())
+        }
     }
 
     /// Checks that the token is still valid, with its issuer as it is at `now_ms`.
@@ -214,7 +223,7 @@ impl<'t> UnverifiedToken<'t> {
                 .into());
         }
         let (name, profile) =
-            (claims::user_name(&self.claims, &issuer)?, UserProfile::of(&self.claims, &issuer)?);
+            (names::user_name(&self.claims, &issuer)?, UserProfile::of(&self.claims, &issuer)?);
         let payload = self.claims.to_string().into_boxed_str();
         Ok(EndUser { name, profile, payload, expires_ms, issuer, key, parties: self.parties.clone() })
     }

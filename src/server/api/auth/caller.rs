@@ -193,7 +193,8 @@ impl Caller {
         let Some(user) = self.name() else {
             return Err(Refusal::Invalid(format!("callers without a token may not {action}: log in")));
         };
-        Err(Refusal::Denied(format!("the user {user:?} has no role that grants this: {action}")))
+        let withheld = self.withheld_roles(node);
+        Err(Refusal::Denied(format!("the user {user:?} has no role that grants this: {action}{withheld}")))
     }
 
     /// Checks for any of `rights` on a machine. A refusal names the machine after `action`.

@@ -60,6 +60,16 @@ impl Caller {
         if matches!(self, Caller::Anonymous) { Caller::Visitor(address()) } else { self }
     }
 
+    /// The end of a refusal: a sentence for each role that an end user lacks because of an untrusted claim.
+    pub(super) fn withheld_roles(&self, node: &Node) -> String {
+        let Caller::EndUser(user) = self else { return String::new() };
+        let Ok(issuer) = node.check_end_user(user) else { return String::new() };
+        let profile = user.profile_for(&issuer).unwrap_or_default();
+        let sentence =
+            |(role, why): &(String, String)| format!(". The user lacks the role {role:?} because {why}");
+        profile.withheld_roles.iter().map(sentence).collect()
+    }
+
     /// Whether this is an end user, or has the role of anonymous callers.
     pub fn is_stranger(&self) -> bool {
         matches!(self, Caller::EndUser(_) | Caller::Visitor(_))

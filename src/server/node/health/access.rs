@@ -1,4 +1,4 @@
-//! Reports issuers whose keys cannot be fetched, and grants that have no effect.
+//! Reports issuers whose keys cannot be fetched or whose rules cannot hold, and grants that have no effect.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use crate::access::{ALL_FUNCTIONS, Issuer, Right, RoleGrant};
 use crate::catalog::Catalog;
 use crate::machine::environment;
 use crate::messages::HealthCheck;
+use crate::oidc;
 use crate::wasm::validate;
 
 /// The issuers whose last fetch of keys has failed on this node, by name, with the error.
@@ -36,6 +37,11 @@ impl Health {
             let problem = "the cluster has issuers, but callers without a token may do everything: run \
                 `statehouse auth enable`";
             problems.push(warning("end_users", problem.into()));
+        }
+        for (name, issuer) in &catalog.issuers {
+            if let Err(why) = oidc::check_deciding_claims(issuer) {
+                problems.push(warning("issuer_claims", format!("in the issuer {name}, {why}")));
+            }
         }
         let idle = catalog.rules.roles.values().flat_map(|role| {
             let idle = role.grants.iter().filter(|grant| self.is_idle(&catalog, grant) == Some(true));

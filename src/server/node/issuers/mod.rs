@@ -76,6 +76,9 @@ impl Issuers {
         if issuer.needs_token_rules() {
             self.catalog.check_version(ClusterVersion::TOKEN_RULES, "tenants and rules for tokens").await?;
         }
+        if oidc::has_tenant_claim(&issuer) {
+            self.catalog.check_version(oidc::TENANT_CLAIMS, "user claims with `per`").await?;
+        }
         let keeps_keys = present.is_some_and(|present| only_new || present.has_key_source_of(&issuer));
         if !issuer.has_fixed_keys && !keeps_keys {
             issuer.keys = rotation::fetch(&issuer).await?;
@@ -93,7 +96,10 @@ impl Issuers {
         match present.or(catalog.removed_issuers.get(&issuer.name)) {
             // The catalog refuses to add a present name.
             Some(_) if same_users || only_new && present.is_some() => Ok(()),
-            Some(former) => issuer.check_users_of(former).map_err(Error::FailedPrecondition),
+            Some(former) => issuer
+                .check_users_of(former)
+                .and(oidc::check_tenant_of(issuer, former))
+                .map_err(Error::FailedPrecondition),
             None if catalog.issuers.len() + catalog.removed_issuers.len() < NAMES_MAX => Ok(()),
             None => Err(Error::FailedPrecondition(format!(
                 "the cluster has had {NAMES_MAX} issuers, which is the limit: use the name of a removed one"
@@ -154,7 +160,12 @@ impl Issuers {
         let name = &user.issuer.name;
         let present = self.catalog.issuer(name).ok_or_else(|| format!("the issuer {name:?} was removed"))?;
         user.check(&present, self.clock.token_ms())?;
-        user.check_choice(self.catalog.load().issuers.values())?;
+        let catalog = self.catalog.load();
+        user.check_choice(catalog.issuers.values())?;
+        // Until then, the operator could not apply the remedy.
+        if catalog.version() >= oidc::TENANT_CLAIMS {
+            user.check_tenant(&present)?;
+        }
         Ok(present)
     }
 
