@@ -1,6 +1,7 @@
 // Structural sharing: the unchanged parts of an answer stay the same objects, so that React can skip them.
 
 import { Decimal } from "./decimal.js";
+import { microsecondsOf } from "./everyday.js";
 import { toBinary } from "./json.js";
 
 /**
@@ -68,7 +69,7 @@ class Contents {
     if (value instanceof Map) return `map ${[...value].flat().map(nameOf)}`;
     if (value instanceof Set) return `set ${[...value].map(nameOf)}`;
     if (value instanceof Uint8Array) return `bytes ${toBinary(value)}`;
-    if (value instanceof Date) return `date ${value.getTime()}`;
+    if (value instanceof Date) return Number.isNaN(value.getTime()) ? undefined : `date ${microsecondsOf(value)}`;
     return value instanceof Decimal ? `decimal ${value.text}` : undefined;
   }
 }
