@@ -117,10 +117,10 @@ def check(work: Path) -> None:
 
     with (clone / "statehouse.toml").open("a") as file:
         file.write(STAGING)
-    assert deploy(clone, "--env=staging") == steps
+    assert deploy(clone, "--env=staging") == [kind for kind in steps if kind != "client"]
     run(STATEHOUSE, "call", "auction@staging", "offer", "sample", 10, 86400)
     run(STATEHOUSE, "machine", "verify", "auction@staging")
-    assert deploy(clone) == ["client"]
+    assert deploy(clone) == []
     print("ok staging was deployed beside it", flush=True)
 
     change_everything(clone)

@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import * as fs from "node:fs";
 import { after, test } from "node:test";
 
-import { browser, click, faults, listen, see, signIn, visit } from "../auction/browser.js";
+import { browser, click, faults, listen, see, signIn, tokenOf, visit } from "../auction/browser.js";
 import { STATEHOUSE, directory, env, killAll, waitFor } from "../typed/typescript/nodes.js";
 import { edit, openShell, readerOf, replaced } from "./reader.js";
 
@@ -18,6 +18,7 @@ for (const port of [5173, 7072, 7100, 7101, 8080]) free[port] = await listen();
 for (const { server } of Object.values(free)) server.close();
 const withFreePorts = (text) => text.replace(/\b\d{4}\b/g, (port) => free[port]?.port ?? port);
 const [development, deployed] = withFreePorts(page).match(/(?<=Open <)[^>]+/g);
+const staging = deployed.replace("localhost", "127.0.0.1");
 const followUntil = readerOf(withFreePorts(page), app);
 
 fs.mkdirSync(`${directory}/bin`);
@@ -73,6 +74,7 @@ step("three commands give a live page with a login", async () => {
   edit(`${app}/package.json`, (text) => replaced(text, "module dev", `module dev ${addresses}`));
   for (const file of ["package.json", "statehouse.toml", "web/vite.config.js"])
     edit(`${app}/${file}`, withFreePorts);
+  edit(`${app}/statehouse.toml`, (text) => replaced(text, "origins = [", `origins = ["${staging}", `));
   await followUntil(first, "Sign in as Ann in one and as Bob in the other");
   ann = await visit(development);
   bob = await ann.context().newPage();
@@ -144,6 +146,35 @@ step("the next deployment is rehearsed, and keeps the posts", async () => {
   assert.match(await second.run("npm run deploy"), /rehearsed.*\ndeployed/s);
   await click(card(cleo, "Live"), "♥ 0");
   await see(card(cleo, "Live"), "♥ 1");
+});
+
+step("one build is deployed to two environments, and each post lands in its own", async () => {
+  const [, table] = fs.readFileSync(`${app}/README.md`, "utf8").match(/```toml\n(.*?)```/s);
+  const withHost = replaced(table, "staging.example.com", new URL(staging).hostname);
+  edit(`${app}/statehouse.toml`, (text) => `${text}\n${withHost}`);
+  assert.doesNotMatch(await second.run("statehouse deploy --env staging"), /write client/);
+  assert.match(await second.run("statehouse deploy"), /nothing to change/);
+
+  const dora = await visit(staging);
+  await see(dora, "No posts yet.");
+  await post(await signIn(dora, "Dora"), "Trial");
+  await post(cleo, "Real");
+  const scripts = [cleo, dora].map((tab) => tab.getAttribute("script[src]", "src"));
+  assert.equal(await scripts[0], await scripts[1]);
+  const posts = async (name) => (await second.run(`statehouse call ${name} feed`)).match(/Live|Real|Trial/g);
+  assert.deepEqual([await posts("board"), await posts("board@staging")], [["Live", "Real"], ["Trial"]]);
+  assert.deepEqual(await Promise.all([cleo, dora].map((tab) => tab.locator("article").count())), [2, 1]);
+
+  // Neither the other environment's name nor its token leads across.
+  const read = (tab, name, token) =>
+    tab.evaluate(
+      async ([url, headers]) => (await fetch(url, { headers })).status,
+      [`/v1/machines/${name}/feed`, token ? { Authorization: `Bearer ${token}` } : {}],
+    );
+  assert.equal(await read(cleo, "board@staging"), 403);
+  assert.equal(await read(dora, "board@staging"), 200);
+  assert.equal(await read(dora, "board", await tokenOf(cleo)), 403);
+  assert.equal(await read(cleo, "board", await tokenOf(dora)), 403);
 });
 
 step("all servers stop", async () => {

@@ -9,7 +9,7 @@ use statehouse_internal_client::access::v1::{Hook, Schedule, SignatureScheme, Si
 use statehouse_internal_server::bindings::{self, Calendar, site};
 
 use super::item::FileItem;
-use super::{AccessSpec, FileUse, MachineCode, MachineSpec, parse_name};
+use super::{AccessSpec, FileUse, MachineCode, MachineSpec, login, parse_name};
 use crate::api;
 use crate::cli::{Usage, destination, duration};
 use crate::interface::Interface;
@@ -31,6 +31,8 @@ pub struct BindingSpec {
     pub listed: Vec<(String, Binding)>,
     /// The place of the site's `path`, and that folder. Only a deployment has it.
     pub site_folder: Option<(String, PathBuf)>,
+    /// The JSON that the site serves for its page's login. Only a deployment has it.
+    pub site_login: Option<String>,
     /// For a machine and a function: the place that closes it to end users.
     reserved: BTreeMap<(String, String), String>,
 }
@@ -41,6 +43,7 @@ impl BindingSpec {
         root: &FileItem,
         base: &FileItem,
         machines: &[MachineSpec],
+        access: &AccessSpec,
         suffix: Option<&str>,
     ) -> Result<BindingSpec, Usage> {
         let (mut spec, names) =
@@ -70,6 +73,8 @@ impl BindingSpec {
             let path = item.require("path")?;
             if root.file.purpose == FileUse::Deployment {
                 spec.site_folder = Some((path.place(), path.path()?));
+                let listed = item.get("login").filter(|it| !it.is_false());
+                spec.site_login = listed.map(|it| login::read(&it, &access.issuers)).transpose()?;
             }
         }
         Ok(spec)
@@ -175,7 +180,7 @@ fn read_schedule(item: &FileItem) -> Result<Schedule, Usage> {
 }
 
 fn read_site(item: &FileItem, machines: &[MachineSpec]) -> Result<Binding, Usage> {
-    item.allow_keys(&["path", "name", "hosts", "fallback", "immutable", "headers", "keep"])?;
+    item.allow_keys(&["path", "name", "hosts", "fallback", "immutable", "headers", "keep", "login"])?;
     let name = item.optional("name", FileItem::text)?.unwrap_or_else(|| "web".into());
     let machine = format!("{name}-files");
     if machines.iter().any(|it| it.name == machine && it.code != MachineCode::BuiltinKv) {

@@ -1,9 +1,10 @@
 //! Reads the table `env` of an application's file.
 //!
 //! Promises: an environment inherits no address or credential of a destination, no issuer's users,
-//! and no secret of a hook.
+//! no client id of a page, and no secret of a hook.
 
 use super::item::{CODE_KEYS, FileItem, unknown};
+use super::login::LOGIN_OVERRIDES;
 use crate::address;
 use crate::cli::Usage;
 use crate::machine::environment;
@@ -18,6 +19,8 @@ pub struct EnvironmentSpec {
     pub has_suffix: bool,
     /// The nodes of its cluster. If there are none, the command's options decide.
     pub endpoints: Vec<String>,
+    /// The machines for which it lists `clients` of its own.
+    pub(super) client_owners: Vec<String>,
 }
 
 impl EnvironmentSpec {
@@ -56,7 +59,11 @@ impl EnvironmentSpec {
                 item.error("an environment needs its own `site.hosts`: set them, or write `site = false`")
             );
         }
-        let spec = EnvironmentSpec { name: name.into(), has_suffix, endpoints };
+        check_own_login(&root, item)?;
+        let machines = item.table("machines")?.into_iter();
+        let client_owners =
+            machines.filter_map(|(name, changes)| changes.get("clients").map(|_| name.to_owned())).collect();
+        let spec = EnvironmentSpec { name: name.into(), has_suffix, endpoints, client_owners };
         Ok((Some(spec), root.with_overlay(item.clone())))
     }
 }
@@ -77,6 +84,18 @@ fn check_machines(root: &FileItem, changes: &FileItem) -> Result<(), Usage> {
         }
     }
     Ok(())
+}
+
+/// Refuses to inherit the values with which the page would sign its users in to another environment.
+fn check_own_login(root: &FileItem, changes: &FileItem) -> Result<(), Usage> {
+    let is_replaced = changes.get("site").is_some_and(|site| site.is_false() || site.get("login").is_some());
+    let inherited = root.get("site").and_then(|site| site.get("login")).filter(|_| !is_replaced);
+    match LOGIN_OVERRIDES.iter().find(|key| inherited.as_ref().is_some_and(|it| it.get(key).is_some())) {
+        Some(key) => Err(changes.error(format_args!(
+            "an environment does not inherit the `{key}` of a page: set its own `site.login`"
+        ))),
+        None => Ok(()),
+    }
 }
 
 fn check_own_values(root: &FileItem, changes: &FileItem, environment: &str) -> Result<(), Usage> {

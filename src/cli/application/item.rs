@@ -179,6 +179,10 @@ impl<'a> FileItem<'a> {
         items.map(|item| read(&item)).collect()
     }
 
+    pub fn is_table(&self) -> bool {
+        self.value.is_table()
+    }
+
     pub fn is_false(&self) -> bool {
         self.value.as_bool() == Some(false)
     }

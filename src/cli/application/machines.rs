@@ -13,6 +13,7 @@ use crate::cli::machine::{BUILTIN_KV, upgrade};
 use crate::cli::settings::{self, Assignment};
 use crate::cli::{Usage, typed};
 use crate::interface::{Function, Interface};
+use crate::machine::environment;
 use crate::machine::settings::Setting;
 use crate::toolchain::generate::Sdk;
 use crate::toolchain::project::Project;
@@ -110,6 +111,8 @@ pub struct MachineSpec {
     pub settings: Vec<Assignment>,
     /// The language and the folder of each generated client.
     pub clients: Vec<(Sdk, PathBuf)>,
+    /// Whether the environment lists those clients. Otherwise all environments share them.
+    pub has_own_clients: bool,
     /// Further sources for `module dev`.
     pub watch: Vec<PathBuf>,
 }
@@ -127,6 +130,7 @@ impl MachineSpec {
             keep_ms: None,
             settings: Vec::new(),
             clients: Vec::new(),
+            has_own_clients: false,
             watch: Vec::new(),
         }
     }
@@ -152,6 +156,7 @@ impl MachineSpec {
             keep_ms: item.optional("keep", |it| it.parsed(upgrade::keep_ms))?,
             settings: read_settings(item)?,
             clients: item.list("clients", client)?,
+            has_own_clients: false,
             watch: item.list("watch", FileItem::path)?,
         })
     }
@@ -170,11 +175,21 @@ impl MachineSpec {
         }
     }
 
+    /// The name that its clients call. A shared client is the same for all environments.
+    pub fn name_in_clients(&self) -> &str {
+        if self.has_own_clients { &self.name } else { environment::local(&self.name) }
+    }
+
+    /// Whether it has clients that lack its environment.
+    pub fn has_shared_clients(&self) -> bool {
+        !self.clients.is_empty() && self.name_in_clients() != self.name
+    }
+
     /// Generates the machine's clients in memory.
     pub fn generate_clients(&self, interface: Option<&Interface>) -> anyhow::Result<Vec<GeneratedClient>> {
         let name = &self.name;
         let generate = |(sdk, folder): &(Sdk, PathBuf)| match interface {
-            Some(interface) => GeneratedClient::new(*sdk, interface, name, folder),
+            Some(interface) => GeneratedClient::new(*sdk, interface, self.name_in_clients(), folder),
             None => {
                 anyhow::bail!("the machine {name} has no interface: remove its `clients`, or make it typed")
             }

@@ -5,7 +5,7 @@
 //! # Layout
 //! - `item`: values with their lines, from the file, from variables and from other files
 //! - `machines`: the table `machines`; `access`: the tables `roles`, `issuers` and `destinations`
-//! - `bindings`: the tables `hooks`, `schedules` and `site`
+//! - `bindings`: the tables `hooks`, `schedules` and `site`; `login`: the key `site.login`
 //! - `invariants`: the key `invariants`; `simulation`: the table `simulate`
 //! - `environments`: the table `env`, which changes the others
 
@@ -14,6 +14,7 @@ mod bindings;
 mod environments;
 pub mod invariants;
 mod item;
+mod login;
 mod machines;
 pub mod simulation;
 
@@ -29,6 +30,7 @@ pub use self::bindings::BindingSpec;
 use self::environments::EnvironmentSpec;
 pub use self::item::unknown;
 use self::item::{ApplicationFile, FileItem};
+pub use self::login::LOGIN_PATH;
 pub use self::machines::{MachineCode, MachineSpec};
 use super::{Usage, payload};
 use crate::access::{ApplicationPart, PartKind};
@@ -132,8 +134,9 @@ impl Application {
         }
         let access =
             AccessSpec::read(&root, &Vec::from_iter(machines.iter().map(|machine| &*machine.name)), suffix)?;
-        let mut bindings = BindingSpec::read(&root, &base, &machines, suffix)?;
+        let mut bindings = BindingSpec::read(&root, &base, &machines, &access, suffix)?;
         for machine in &mut machines {
+            machine.has_own_clients = environment.as_ref().is_some_and(|it| it.client_owners.contains(&machine.name));
             machine.name = environment::join(&machine.name, suffix).into_owned();
             catalog::check_full_name(&machine.name).map_err(Usage)?;
         }

@@ -216,7 +216,10 @@ impl Deploy {
         };
         let access =
             if self.machines_only { None } else { AccessState::read(client, application, &records).await? };
-        let site = DeployedSite::read(client, application, &machines, &records, self.redeploy).await?;
+        let mut site = DeployedSite::read(client, application, &machines, &records, self.redeploy).await?;
+        if access.is_some() {
+            site.check_version(client, application).await?;
+        }
         Ok(ClusterView { machines, access, records, site })
     }
 }
@@ -279,7 +282,13 @@ impl Deployment<'_> {
         ownership.check(records, view.access.as_ref(), options.change_shared, &mut plan);
         for client in self.clients.iter().filter(|client| !client.is_current) {
             let name = client.directory.display().to_string();
-            plan.add("write", "client", &name, DeployAction::WriteClient(client));
+            let mut machines = application.machines.iter().filter(|it| it.has_shared_clients());
+            let owner = machines.find(|it| it.clients.iter().any(|(_, folder)| *folder == client.directory));
+            let detail = owner.map(|machine| {
+                let (plain, full) = (machine.name_in_clients(), &machine.name);
+                format!("it calls {plain}; away from the site's hosts, give it the machine {full}")
+            });
+            plan.add("write", "client", &name, DeployAction::WriteClient(client)).details.extend(detail);
         }
         // New code must never run under a right that the file has dropped.
         plan.steps.sort_by_key(|step| !step.is_revocation());

@@ -21,14 +21,17 @@ use super::machines::DeployedMachine;
 use super::ownership::shown;
 use super::plan::{DeployAction, DeployPlan};
 use super::site_folder::{SITE_BYTES_MAX, SITE_FILES_MAX, SiteFolder};
-use crate::cli::application::Application;
+use crate::cli::application::{Application, LOGIN_PATH};
 use crate::cli::duration;
 use crate::client::{Client, Kv, KvPages, span};
+use crate::id::ClusterVersion;
 use crate::kv::messages::{Compare, RangeRequest, RequestOp, TxnRequest};
 use crate::time::Clock;
 
 /// Each publication first writes this key, and deletes chunks only while no other has written it.
 const CLAIM_KEY: &str = "site-publication";
+/// From this version on, all nodes let a site select its environment.
+const SELECTED_ENVIRONMENTS: ClusterVersion = ClusterVersion(11);
 const REQUESTS_AT_A_TIME: usize = 16;
 const REQUEST_DELETIONS_MAX: usize = 16;
 /// The extensions of the files that are worth compressing.
@@ -44,6 +47,8 @@ pub struct DeployedSite {
     manifest: SiteManifest,
     /// Whether a chunk counts only after its hash is checked.
     verifies: bool,
+    /// The cluster's version, if it is too low for the environment's page.
+    outdated_version: Option<ClusterVersion>,
 }
 
 /// The step that publishes a site.
@@ -88,6 +93,17 @@ impl DeployedSite {
         Ok(deployed)
     }
 
+    /// Finds out whether a node could pass the calls of the environment's page to the machines outside it.
+    pub async fn check_version(&mut self, client: &Client, application: &Application) -> anyhow::Result<()> {
+        let Application { bindings, machines, .. } = application;
+        let is_shared = bindings.site_login.is_some() || machines.iter().any(|it| it.has_shared_clients());
+        if is_shared && application.suffix().is_some() && bindings.site().is_some() {
+            let version = client.status().await?.cluster_version;
+            self.outdated_version = Some(version).filter(|version| *version < SELECTED_ENVIRONMENTS);
+        }
+        Ok(())
+    }
+
     pub fn plan<'a>(&self, folder: &'a SiteFolder, list: &ApplicationList, plan: &mut DeployPlan<'a>) {
         let SiteFolder { binding, site, files, hidden } = folder;
         let mut details = self.file_changes(folder);
@@ -99,6 +115,13 @@ impl DeployedSite {
         }
         if details.is_empty() {
             return;
+        }
+        if let Some(ClusterVersion(version)) = self.outdated_version {
+            plan.refusals.push(format!(
+                "the site {} needs cluster version {}, and the cluster has {version}: older nodes would pass \
+                 its page's calls to the machines outside the environment. Upgrade Statehouse on all nodes",
+                binding.name, SELECTED_ENVIRONMENTS.0
+            ));
         }
         for other in list.bindings.iter().filter(|it| it.competes_with(binding)).map(Binding::part) {
             if !plan.steps.iter().any(|step| step.is_revocation() && step.part.as_ref() == Some(&other)) {
@@ -147,6 +170,7 @@ impl DeployedSite {
         files.retain(|it| {
             !folder.files.contains_key(&it.path)
                 && !it.path.ends_with(".html")
+                && it.path != LOGIN_PATH
                 && site::is_served(&folder.site, it, now_ms)
         });
         files.sort_by_key(|file| Reverse(file.retired_ms));

@@ -13,7 +13,7 @@ use statehouse_internal_client::access::v1::{Site, SiteContent};
 use statehouse_internal_server::bindings::site;
 
 use crate::cli::Usage;
-use crate::cli::application::BindingSpec;
+use crate::cli::application::{BindingSpec, LOGIN_PATH};
 use crate::toolchain::project::FILE;
 
 pub const SITE_FILES_MAX: usize = 10_000;
@@ -46,10 +46,11 @@ impl SiteFolder {
     /// `None` if the deployment has no site.
     pub fn read(spec: &BindingSpec) -> Result<Option<SiteFolder>, Usage> {
         let (Some(binding), Some((place, root))) = (spec.site(), &spec.site_folder) else { return Ok(None) };
-        SiteFolder::read_at(binding, root).map(Some).map_err(|why| Usage(format!("{place}: {why:#}")))
+        let folder = SiteFolder::read_at(binding, root, spec.site_login.as_deref());
+        folder.map(Some).map_err(|why| Usage(format!("{place}: {why:#}")))
     }
 
-    fn read_at(binding: &Binding, root: &Path) -> anyhow::Result<SiteFolder> {
+    fn read_at(binding: &Binding, root: &Path, login: Option<&str>) -> anyhow::Result<SiteFolder> {
         let (mut listing, mut files) = (FolderListing::default(), BTreeMap::new());
         listing.add(root, root, "")?;
         for (path, file) in listing.files {
@@ -66,6 +67,10 @@ impl SiteFolder {
         for folder in &site.immutable {
             let has_files = files.keys().any(|path| path.starts_with(&format!("{folder}/")));
             ensure!(has_files, "{root:?} has no folder {folder:?}, which `immutable` lists");
+        }
+        if let Some(json) = login {
+            let former = files.insert(LOGIN_PATH.into(), (site::content_of(json.as_bytes()), json.into()));
+            ensure!(former.is_none(), "{root:?} has {LOGIN_PATH:?}, which `login` makes: remove one of them");
         }
         Ok(SiteFolder { binding: binding.clone(), site, files, hidden: listing.hidden })
     }

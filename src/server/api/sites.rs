@@ -120,7 +120,7 @@ fn is_host(host: &str) -> bool {
 }
 
 /// The host in `HOST` or `HOST:PORT`.
-fn host_of(address: &str) -> Option<String> {
+pub fn host_of(address: &str) -> Option<String> {
     address.parse::<Authority>().ok().map(|authority| normalized(authority.host()))
 }
 

@@ -11,6 +11,7 @@ mod interruptions;
 mod issuers;
 mod overwrites;
 mod ownership;
+mod pages;
 mod schedules;
 mod site;
 mod upgrades;

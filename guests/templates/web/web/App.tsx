@@ -4,7 +4,7 @@ import { useAuth } from "react-oidc-context";
 import { Failure, MachineNameClient, type Post } from "./client/machine-name.mjs";
 import { useCommand, useLive, useToken } from "./client/statehouse/react.js";
 
-const client = new MachineNameClient({ addresses: import.meta.env.SETTINGS.node ?? location.origin });
+const client = new MachineNameClient({ addresses: import.meta.env.DEVELOPMENT?.node ?? location.origin });
 
 export function App() {
   const { user, error, signinRedirect, signinSilent, removeUser } = useAuth();

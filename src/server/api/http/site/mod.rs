@@ -11,7 +11,6 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
-use axum::http::uri::Authority;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use percent_encoding::percent_decode_str;
@@ -19,7 +18,7 @@ use percent_encoding::percent_decode_str;
 use self::file::FileRequest;
 use self::store::SiteStore;
 use crate::api::auth::without_internals;
-use crate::api::sites::{addressee, header_text};
+use crate::api::sites::{addressee, header_text, host_of};
 use crate::bindings::site::{self, INDEX};
 use crate::error::Error;
 use crate::node::Node;
@@ -53,9 +52,8 @@ async fn answer(State(store): State<Arc<SiteStore>>, request: Request) -> Respon
 
 async fn look_up(store: &Arc<SiteStore>, head: &Parts) -> Result<Option<Response>, Error> {
     store.node.ready()?;
-    let authority = addressee(head).parse::<Authority>().ok();
-    let host = authority.as_ref().map_or("", |it| it.host().trim_end_matches('.'));
-    let (Some(binding), Some(path)) = (store.node.site(host), file_path(head)) else { return Ok(None) };
+    let host = host_of(addressee(head)).unwrap_or_default();
+    let (Some(binding), Some(path)) = (store.node.site(&host), file_path(head)) else { return Ok(None) };
     let Some((site, content)) = binding.site.as_ref().and_then(|it| Some((it, it.manifest.as_ref()?))) else {
         return Ok(None);
     };

@@ -8,6 +8,7 @@
 //!
 //! # Layout
 //! - `guard`: which clients and which pages are served; `route`: paths and methods
+//! - `environments`: the environment that a site selects
 //! - `input`: reads bodies, headers and query strings; `problem`: writes errors; `compression`: gzip
 //! - `calls`: commands and queries; `batch`: many of them in one request
 //! - `exactly_once`: the headers for keys and sessions; `hooks`: signed webhooks of other services
@@ -19,6 +20,7 @@
 mod batch;
 mod calls;
 mod compression;
+mod environments;
 mod events;
 mod exactly_once;
 mod guard;
@@ -163,6 +165,15 @@ impl HttpApi {
             return switched;
         }
         let (caller, entry) = self.identify(connection, head, route.grpc_method()).await?;
+        let full_name;
+        let route = match route {
+            Route::Machine(name, action) => {
+                full_name = environments::resolve(&context.node, head, client, name)
+                    .inspect_err(|_| entry.iter().for_each(|entry| entry.finish(Code::PermissionDenied)))?;
+                Route::Machine(&full_name, action)
+            }
+            Route::Login => Route::Login,
+        };
         let request = Admitted { api: self, connection, head, caller, had_users };
         let answer = request.answer(route, body);
         let answer = match entry {

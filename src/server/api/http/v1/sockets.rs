@@ -23,7 +23,7 @@ use super::members::JsonMembers;
 use super::problem::{self, Problem};
 use super::route::{MachineAction, Route, SUBSCRIBE};
 use super::websocket::{self, SocketEnd, WebSocket};
-use super::{Admitted, HttpApi, code_of, live_request};
+use super::{Admitted, HttpApi, code_of, environments, live_request};
 use crate::api::audit;
 use crate::api::http::connections::HttpConnection;
 use crate::api::sites::header_text;
@@ -67,7 +67,7 @@ impl SocketUpgrade {
         let Some(upgrade) = head.extensions.remove::<OnUpgrade>() else { return };
         let Ok(upgraded) = upgrade.await else { return };
         head.headers.remove(header::UPGRADE);
-        let client = SocketClient { api, connection, head, machine };
+        let mut client = SocketClient { api, connection, head, machine };
         let mut socket = WebSocket::new(upgraded, api.context.clone()).await;
         let last = if is_live {
             let mut number = 0;
@@ -99,7 +99,7 @@ struct SocketClient<'a> {
 
 impl SocketClient<'_> {
     /// Serves one request after the other, and keeps the `number` of the latest.
-    async fn serve_live(&self, socket: &mut WebSocket, number: &mut u64) -> Result<Infallible, SocketEnd> {
+    async fn serve_live(&mut self, socket: &mut WebSocket, number: &mut u64) -> Result<Infallible, SocketEnd> {
         let (mut message, mut replaced) = (socket.receive_first().await?, None);
         loop {
             let opened = Box::pin(self.subscribe(socket, message, number, replaced)).await;
@@ -117,7 +117,7 @@ impl SocketClient<'_> {
     }
 
     async fn subscribe(
-        &self,
+        &mut self,
         socket: &mut WebSocket,
         message: Bytes,
         number: &mut u64,
@@ -134,6 +134,11 @@ impl SocketClient<'_> {
         let (caller, entry) = api.identify(connection, &head, SUBSCRIBE).await?;
         let admitted = Admitted { api, connection, head: &head, caller, had_users };
         let opened = async {
+            // A socket stays with its first machine, since a later stream takes over the former one's runs.
+            if replaced.is_none() {
+                let name = environments::resolve(&api.context.node, &head, &connection.client, &self.machine)?;
+                self.machine = name.into_owned();
+            }
             admitted.caller.check_known(&api.context.node, &self.machine)?;
             admitted.open_feed(live_request::from_json(&self.machine, members, accepted)?, replaced).await
         };
