@@ -266,9 +266,9 @@ test-simulation: prepare ## let `statehouse simulate` find planted faults; ARGS 
 		$(WITH_TESTED) python3 -B tests/typed/simulate.py $$part || exit; done
 
 .PHONY: test-web
-test-web: prepare ## follow docs/tutorial-web.md in two shells and headless Chromium
+test-web: prepare ## follow docs/tutorial-web.md in two shells and headless Chromium, with Keycloak; ARGS=login selects a part
 	$(TESTED_BUILD)
-	$(WITH_TESTED) tests/web/run $(TESTED)
+	$(WITH_TESTED) tests/web/run $(TESTED) $(ARGS)
 
 .PHONY: test-guides
 test-guides: prepare ## follow the README, docs/kv.md and docs/contract.md, and fill the contract's machines with 100 MiB

@@ -10,7 +10,9 @@ import { STATEHOUSE, directory, env, killAll, waitFor } from "../typed/typescrip
 import { edit, openShell, readerOf, replaced } from "./reader.js";
 
 const WORDS_MAX = 800;
-const page = fs.readFileSync(`${import.meta.dirname}/../../docs/tutorial-web.md`, "utf8");
+const tutorial = fs.readFileSync(`${import.meta.dirname}/../../docs/tutorial-web.md`, "utf8");
+// login.test.js follows the last section.
+const [page] = tutorial.split("## A real login");
 const [app, free] = [`${directory}/board`, {}];
 const machine = `${app}/machine/machine.ts`;
 
