@@ -35,11 +35,25 @@ fn an_environment_has_its_own_parts_and_leaves_the_others_unchanged() {
     );
     let steps = "create destination payments@staging, create machine shop@staging, create role \
         customer@staging, create role visitor@staging, set anonymous role visitor@staging, create issuer \
-        login@staging, write client ./client";
+        login@staging";
     assert_eq!(checkout.steps(&node, "--env staging --unlisted revoke"), steps);
     assert_eq!(checkout.steps(&node, "--env staging"), "");
-    assert_eq!(checkout.steps(&node, "--unlisted revoke"), "write client ./client");
+    assert_eq!(checkout.steps(&node, "--unlisted revoke"), "");
     run(&node, "call shop@staging open ann a").ok();
+
+    // Only an environment's own clients name it.
+    let has_suffix = |folder: &str| {
+        let files = fs::read_dir(checkout.path(folder)).unwrap().map(|entry| entry.unwrap().path());
+        files.flat_map(fs::read_to_string).any(|text| text.contains("shop@staging"))
+    };
+    fs::remove_dir_all(checkout.path("client")).unwrap();
+    assert_has(checkout.deploy(&node, "--env staging").ok(), &["it calls shop;", "the machine shop@staging"]);
+    checkout.edit(
+        "machines.fees = false",
+        "machines.fees = false\nmachines.shop.clients = { lang = 'python', out = 'own' }",
+    );
+    assert_eq!(checkout.steps(&node, "--env staging"), "write client ./own");
+    assert_eq!(["client", "own"].map(has_suffix), [false, true]);
 
     checkout.edit("audience = \"test\"", "audience = \"shop\"");
     checkout.edit("sandbox.invalid", "pay.invalid/hidden-path");
@@ -161,10 +175,17 @@ fn users_have_rights_only_in_their_environment_and_machines_see_the_roles_of_the
         assert_eq!(caller["roles"], json!([role]), "{caller}");
         assert_eq!(get(token, &format!("{other}/whoami")).status, if token.is_empty() { 401 } else { 403 });
     }
+    // A moderator of the other environment is none in this one.
+    let roles = ["--role", "moderator", "--role", "visitor@staging"];
+    run_as(&node, &root, &[&["user", "add", "eve", "--no-password"][..], &roles].concat()).ok();
+    let eve = run_as(&node, &root, &["token", "create", "eve"]).ok().to_owned();
+    assert_eq!(get(&eve, "app@staging/whoami").json()["roles"], json!(["visitor"]));
     run_as(&node, &tester, &["call", "app@staging", "moderate"]).ok();
     assert_eq!(get("", "app@staging/notes").status, 401);
     let grant = ["role", "grant", "visitor@staging", "manage", "--machine", "app@staging"];
     run_as(&node, &root, &grant).failed(1, &["only `call`"]);
+    run_as(&node, &root, &["auth", "anonymous", "--env", "staging", "moderator"])
+        .failed(1, &["outside the environment staging", "moderator@staging"]);
     run_as(&node, &root, &["auth", "anonymous", "--env", "staging", "--none"]).ok();
     assert_eq!([get("", "app@staging/whoami").status, get("", "app/notes").status], [401, 200]);
 }

@@ -128,6 +128,19 @@ impl Issuers {
             access::check_name("role", &anonymous.role).map_err(Error::Invalid)?;
         }
         self.catalog.check_version(ClusterVersion::ENVIRONMENTS, "environments").await?;
+        // Callers without a token have the roles of all environments, and only the grants keep those apart.
+        self.router.confirm_catalog().await?;
+        let EnvironmentRole { environment: own, role } = &anonymous;
+        let record = self.catalog.rules().roles.get(role).cloned();
+        let mut machines = record.iter().flat_map(|it| &it.grants).map(|grant| &grant.machine);
+        if let Some(machine) = machines.find(|it| !it.is_empty() && environment::of(it) != Some(own.as_str()))
+        {
+            return Err(Error::FailedPrecondition(format!(
+                "the role {role:?} would open {machine:?}, which is outside the environment {own}: name a \
+                 role of that environment, such as {:?}",
+                environment::join(environment::local(role), Some(own.as_str()))
+            )));
+        }
         self.change(requester, IssuerChange::SetAnonymousIn(anonymous)).await
     }
 

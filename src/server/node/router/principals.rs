@@ -15,7 +15,8 @@ use crate::node::local_catalog::LocalCatalog;
 use crate::node::requester::Requester;
 
 impl Requester {
-    /// The text of the user as a machine gets it. The roles of its own environment have their local names.
+    /// The text of the user as a machine gets it. The roles of its own environment have their local names,
+    /// which no role from outside can then have.
     pub fn principal(&self, catalog: &LocalCatalog, machine: &str) -> Cow<'_, str> {
         let user = self.with_roles(catalog);
         let Some(own) = environment::of(machine).filter(|_| user.starts_with(principal::MARK)) else {
@@ -28,9 +29,12 @@ impl Requester {
             }
             _ => caller.roles(),
         };
-        let roles = Vec::from_iter(roles.iter().map(|role| match environment::split(role) {
-            (local, Some(suffix)) if suffix == own => local,
-            _ => role.as_str(),
+        let has_namesake =
+            |role: &str| catalog.load().rules.roles.contains_key(&*environment::join(role, Some(own)));
+        let roles = Vec::from_iter(roles.iter().filter_map(|role| match environment::split(role) {
+            (local, Some(suffix)) if suffix == own => Some(local),
+            (_, None) if caller.kind != CallerKind::Anonymous && has_namesake(role) => None,
+            _ => Some(role.as_str()),
         }));
         principal::pack(caller.kind, caller.name, &roles, caller.claims()).into()
     }
