@@ -69,7 +69,8 @@ class Contents {
     if (value instanceof Map) return `map ${[...value].flat().map(nameOf)}`;
     if (value instanceof Set) return `set ${[...value].map(nameOf)}`;
     if (value instanceof Uint8Array) return `bytes ${toBinary(value)}`;
-    if (value instanceof Date) return Number.isNaN(value.getTime()) ? undefined : `date ${microsecondsOf(value)}`;
+    if (value instanceof Date)
+      return Number.isNaN(value.getTime()) ? undefined : `date ${microsecondsOf(value)}`;
     return value instanceof Decimal ? `decimal ${value.text}` : undefined;
   }
 }

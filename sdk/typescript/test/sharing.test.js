@@ -85,7 +85,10 @@ test("values that the codec tells apart are never equal, for each of its types",
       for (const next of texts) {
         const row = { value: type.decode(former) };
         const [kept] = keepUnchanged([row], [{ value: type.decode(next) }]);
-        assert.deepEqual([type.encode(kept.value), kept === row], [type.encode(type.decode(next)), former === next]);
+        assert.deepEqual(
+          [type.encode(kept.value), kept === row],
+          [type.encode(type.decode(next)), former === next],
+        );
       }
     }
   }

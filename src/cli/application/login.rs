@@ -46,5 +46,8 @@ pub(super) fn read(item: &FileItem, issuers: &[Issuer]) -> Result<String, Usage>
         (None, [only]) => only.clone(),
         (None, all) => return Err(missing(&format!("has {} audiences", all.len()), "client_id")),
     };
-    Ok(format!("{}\n", json!({ "authority": authority, "client_id": client_id, "audiences": issuer.audiences })))
+    Ok(format!(
+        "{}\n",
+        json!({ "authority": authority, "client_id": client_id, "audiences": issuer.audiences })
+    ))
 }

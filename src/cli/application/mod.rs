@@ -136,7 +136,8 @@ impl Application {
             AccessSpec::read(&root, &Vec::from_iter(machines.iter().map(|machine| &*machine.name)), suffix)?;
         let mut bindings = BindingSpec::read(&root, &base, &machines, &access, suffix)?;
         for machine in &mut machines {
-            machine.has_own_clients = environment.as_ref().is_some_and(|it| it.client_owners.contains(&machine.name));
+            machine.has_own_clients =
+                environment.as_ref().is_some_and(|it| it.client_owners.contains(&machine.name));
             machine.name = environment::join(&machine.name, suffix).into_owned();
             catalog::check_full_name(&machine.name).map_err(Usage)?;
         }

@@ -35,7 +35,8 @@ fn with_page(tables: &str) -> Checkout {
 fn follow(node: &Node, host: &str, machine: &str) -> String {
     let mut request = format!("ws://{host}/v1/machines/{machine}/-/live").into_client_request().unwrap();
     request.headers_mut().insert("origin", format!("http://{host}").parse().unwrap());
-    let (mut socket, _) = tungstenite::client(request, Connection::open(&node.public).0.into_inner()).unwrap();
+    let (mut socket, _) =
+        tungstenite::client(request, Connection::open(&node.public).0.into_inner()).unwrap();
     socket.send(Message::text(r#"{"calls":[{"id":"1","function":"calls"}]}"#)).unwrap();
     let mut messages = std::iter::repeat_with(|| socket.read().unwrap().to_string());
     messages.find(|text| text.contains('{')).unwrap()

@@ -31,7 +31,8 @@ pub fn resolve<'n>(
         return Ok(site.map_or(name.into(), |site| environment::resolve(&site.name, name)));
     }
     let Some(site) = page.filter(|site| environment::of(&site.name) != named) else { return Ok(name.into()) };
-    let other_remedy = if lists_hosts(&site) { "" } else { ", or give the site `hosts` if the page is not its own" };
+    let other_remedy =
+        if lists_hosts(&site) { "" } else { ", or give the site `hosts` if the page is not its own" };
     Err(Error::Denied(format!(
         "a page of the site {} cannot call {}, which is in another environment: build it with a client for \
          {}{other_remedy}",

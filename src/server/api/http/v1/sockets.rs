@@ -99,7 +99,11 @@ struct SocketClient<'a> {
 
 impl SocketClient<'_> {
     /// Serves one request after the other, and keeps the `number` of the latest.
-    async fn serve_live(&mut self, socket: &mut WebSocket, number: &mut u64) -> Result<Infallible, SocketEnd> {
+    async fn serve_live(
+        &mut self,
+        socket: &mut WebSocket,
+        number: &mut u64,
+    ) -> Result<Infallible, SocketEnd> {
         let (mut message, mut replaced) = (socket.receive_first().await?, None);
         loop {
             let opened = Box::pin(self.subscribe(socket, message, number, replaced)).await;
@@ -136,7 +140,8 @@ impl SocketClient<'_> {
         let opened = async {
             // A socket stays with its first machine, since a later stream takes over the former one's runs.
             if replaced.is_none() {
-                let name = environments::resolve(&api.context.node, &head, &connection.client, &self.machine)?;
+                let name =
+                    environments::resolve(&api.context.node, &head, &connection.client, &self.machine)?;
                 self.machine = name.into_owned();
             }
             admitted.caller.check_known(&api.context.node, &self.machine)?;
