@@ -3,8 +3,8 @@
 
     benches/rooms.py PROGRAM [MEMBERS [MESSAGES [COMPONENT]]]
 
-The room is public, so that its members share a run, or private, so that each has one. The component is
-guests/rooms, or that of `tests/typed/typescript/run build rooms OUT`.
+The room is public, private behind an access function, or checked inside the query, so that each member has a
+run. The component is guests/rooms, or that of `tests/typed/typescript/run build rooms OUT`.
 """
 
 import asyncio
@@ -76,7 +76,7 @@ def main(
                 (f"issuer add app {ISSUER} --audience app --role member --keys", folder / "keys.json"),
             ]:
                 subprocess.check_output([*client, *line.split(), str(last)], stderr=subprocess.STDOUT)
-            for room, function in enumerate(("public", "private")):
+            for room, function in enumerate(("public", "private", "checked")):
                 measured = measure((ready["http"], node.pid), room, function, tokens, int(messages))
                 cost_ms = asyncio.run(measured)
                 print(f"{function}: {cost_ms:.1f} ms of processor time for a message", flush=True)

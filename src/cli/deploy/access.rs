@@ -14,6 +14,7 @@ use statehouse_internal_client::access::{
 };
 use statehouse_internal_server::oidc::ClaimCondition;
 
+use super::machines::{DeployedMachine, MachineTarget};
 use super::ownership::{self, Ownership};
 use super::plan::{DeployAction, DeployPlan};
 use crate::cli::Usage;
@@ -247,6 +248,39 @@ async fn find_duplicate(
 }
 
 impl AccessPlanner<'_> {
+    /// Warns of a machine whose globals all end users and anonymous callers share.
+    pub fn note_shared_instance(
+        &self,
+        target: &MachineTarget,
+        found: Option<&DeployedMachine>,
+        plan: &mut DeployPlan,
+    ) {
+        let name = &target.spec.name;
+        let Some(role) = self.strangers_role_on(name) else { return };
+        let cause = if target.artifact.is_resident() {
+            format!("{name} is resident, so only its own code can keep their data apart")
+        } else if found.is_some_and(DeployedMachine::shares_instances) {
+            format!("`statehouse machine share-instances {name} off` keeps their data apart")
+        } else {
+            return;
+        };
+        plan.warnings.push(format!("all callers with the role {role} share the memory of {name}: {cause}"));
+    }
+
+    /// A role of end users or anonymous callers that has a right on a machine, in the file or in the cluster.
+    fn strangers_role_on(&self, machine: &str) -> Option<&String> {
+        let (spec, state) = (&self.application.access, self.state);
+        let anonymous = spec.anonymous.iter().chain([&state.anonymous]).map(|it| &it.role);
+        let mut roles = spec.issuers.iter().chain(&state.issuers).flat_map(Issuer::all_roles).chain(anonymous);
+        roles.find(|name| match spec.roles.iter().find(|role| role.name == **name) {
+            Some(listed) => listed.grants.iter().any(|grant| grant.is_on(machine)),
+            None => {
+                let mut grants = state.roles.iter().filter(|it| it.name == **name).flat_map(|it| &it.grants);
+                grants.any(|grant| environment::matches(&grant.machine, machine))
+            }
+        })
+    }
+
     /// Whether the application has listed a part, and no other application does.
     fn had_alone(&self, kind: PartKind, name: &str) -> bool {
         self.ownership.had(kind, name) && self.ownership.sharers(self.records, &kind.named(name)).is_empty()

@@ -97,6 +97,10 @@ impl Artifact {
         Ok(Artifact { module, interface, label, sources, bytes: bytes.into() })
     }
 
+    pub fn is_resident(&self) -> bool {
+        validate::is_resident(&self.bytes)
+    }
+
     /// Whether an entry of a machine's history has this very module.
     pub fn is_module_of(&self, entry: &HistoryEntry) -> bool {
         entry.module == self.module || (self.module == BUILTIN_KV && entry.label == BUILTIN_KV)

@@ -44,6 +44,10 @@ impl DeployedMachine {
         Ok(Some(DeployedMachine { info, settings, status, history, is_paused }))
     }
 
+    pub fn shares_instances(&self) -> bool {
+        self.status.shares_instances
+    }
+
     pub fn is_kv(&self) -> bool {
         self.history.last().is_some_and(|entry| entry.label == BUILTIN_KV)
     }

@@ -264,6 +264,9 @@ impl Deployment<'_> {
         machines.sort_by_key(|(_, found)| found.is_some());
         for (target, found) in machines {
             target.plan(found.as_ref(), &mut plan)?;
+            if let Some(access) = &planner {
+                access.note_shared_instance(target, found.as_ref(), &mut plan);
+            }
         }
         if let Some(access) = &planner {
             access.state.check_users(application, options.without_users, &mut plan);

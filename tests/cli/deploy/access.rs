@@ -1,6 +1,7 @@
 //! Rights that the file no longer lists, secrets during a rotation, and the rights of the deployer.
 
 use super::{Checkout, FILE, Node, Variant, assert_stopped, changes, run, run_with};
+use crate::harness::process::{assert_has, component};
 
 #[test]
 fn rights_that_the_file_has_lost_need_a_decision() {
@@ -96,4 +97,21 @@ fn a_retired_secret_and_a_renamed_issuer_are_refused() {
     for options in ["--dry-run", "--unlisted keep", "--unlisted revoke"] {
         assert_stopped(checkout.deploy(&node, options), &["nothing was changed", "issuer remove login"]);
     }
+}
+
+#[test]
+fn a_machine_whose_memory_end_users_share_is_named() {
+    let (node, checkout) = (Node::temporary(&[]), Checkout::new());
+    checkout.edit("[roles.customer]", &format!("[machines.tally]\nmodule = {:?}\n[roles.customer]", component("counter")));
+    let is_named = || checkout.deploy(&node, "").stderr.contains("share the memory");
+    assert!(!is_named());
+
+    run(&node, "machine share-instances shop on").ok();
+    assert_has(&checkout.deploy(&node, "").stderr, &["role customer share the memory of shop", "shop off`"]);
+    run(&node, "machine share-instances shop off").ok();
+    assert!(!is_named());
+
+    checkout.edit("\"email\"] }", "\"email\"] }, { right = \"query\", machine = \"tally\" }");
+    assert_has(&checkout.deploy(&node, "").stderr, &["role customer share the memory of tally", "is resident"]);
+    run(&node, "machine share-instances tally on").failed(1, &["is resident"]);
 }

@@ -40,6 +40,23 @@ fn a_query_remembers_no_earlier_state_and_an_isolated_one_remembers_nothing() {
 }
 
 #[test]
+fn a_machine_has_one_rule_for_its_instances() {
+    let node = Node::temporary(&[]).with_machine("m", DICE);
+    for (rule, state, expected) in [
+        ("share-instances", "on", [true, false]),
+        ("isolate", "off", [true, false]),
+        ("isolate", "on", [false, true]),
+        ("share-instances", "off", [false, true]),
+        ("isolate", "off", [false, false]),
+    ] {
+        node.run(["machine", rule, "m", state]).ok();
+        let shown = node.run(["machine", "show", "m"]);
+        let has_line = |word| shown.ok().lines().any(|line| line.starts_with(word));
+        assert_eq!(["shared ", "isolated "].map(has_line), expected, "after {rule} {state}");
+    }
+}
+
+#[test]
 fn clusters_draw_different_numbers_and_replicas_the_same() {
     let place = directory();
     let [first, other] = ["a", "x"].map(|name| Node::serve(&place.path().join(name), &["--name", name]));
@@ -53,7 +70,7 @@ fn clusters_draw_different_numbers_and_replicas_the_same() {
     let second = Node::start(join(&first, &place.path().join("b")).env("STATEHOUSE_TOKEN", &root));
     run_as(&first, &root, &["machine", "create", "shared", "--module", DICE]).ok();
     let ann = add(&first, &root, "ann", &[&["command", "query", "--machine", "shared"]]);
-    for change in [&["machine", "seed-random", "shared"][..], &["machine", "isolate", "shared", "on"]] {
+    for change in [&["machine", "seed-random", "shared"][..], &["machine", "share-instances", "shared", "on"], &["machine", "isolate", "shared", "on"]] {
         run_as(&first, &ann, change).failed(1, &["manage"]);
         run_as(&second, &root, change).ok();
         let thrown = run_as(&first, &ann, &["apply", "shared", SIDES]);

@@ -30,7 +30,9 @@ enum Step {
 
 fn calls() -> Vec<String> {
     let pages = [page("private", 0, 2), page("private", 1, 9), page("public", 1, 1)];
-    pages.into_iter().chain(["memberships", "remembered", "whoami", "edition"].map(bare)).collect()
+    let plain = ["memberships", "remembered", "whoami", "edition"].map(bare);
+    let others = [page("checked", 0, 2), page("tiered", 1, 2)];
+    pages.into_iter().chain(plain).chain(others).collect()
 }
 
 /// A user at one node.

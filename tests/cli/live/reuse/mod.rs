@@ -1,5 +1,6 @@
-//! Answers that are reused for repeated queries, and the personal runs of queries with an access check.
+//! Answers that are reused for repeated queries, and runs that users share.
 
+mod access;
 mod histories;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -169,7 +170,7 @@ async fn a_reused_answer_reflects_the_writes_of_its_access_check() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_answer_after_an_access_check_is_reused_only_for_its_user() {
-    let (shop, latest) = (shop(), page("private", 0, 1));
+    let (shop, latest) = (shop(), page("checked", 0, 1));
     let root = client_of(&shop.node, &shop.root);
     apply(&root, &post(0, 1, "hello")).await;
     for user in ["ann", "bob"] {
@@ -216,66 +217,4 @@ async fn a_personal_answer_serves_only_an_equal_user_with_equal_claims() {
         assert_has(&ask_thrice(&client_of(&shop.node, &token), &bare("whoami")).await, &[user, email]);
     }
     assert_eq!(counter(&shop.node, &shop.root, "query_cache_hits"), 3);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn each_member_has_a_run_and_a_removed_one_gets_no_later_message() {
-    let (shop, mut members) = (shop(), Vec::new());
-    let (node, root) = (&shop.node, client_of(&shop.node, &shop.root));
-    let count = |name: &str| counter(node, &shop.root, name);
-    let subscribe = |user: &str| {
-        Subscriber::new("m", &[page("private", 0, 50)]).with_token(&shop.provider.token(1, user)).at(node)
-    };
-    for number in 0..20 {
-        apply(&root, &membership("join", 0, &format!("shop:{number}"))).await;
-        members.push(subscribe(&number.to_string()).await);
-    }
-    let (guest, before) = (subscribe("guest").await, count("live_runs"));
-    assert_eq!(guest.answers, [REFUSED]);
-    apply(&root, &post(0, 1, "hello")).await;
-    join_all(members.iter_mut().map(|member| member.until(0, "hello"))).await;
-    assert_eq!(count("live_runs"), before + 20);
-
-    let (mut removed, left) = (members.remove(0), apply(&root, &membership("leave", 0, "shop:0")).await);
-    apply(&root, &post(0, 2, "secret")).await;
-    while removed.next().await.unwrap().index.0 < left {
-        assert_eq!(removed.answers, [r#"["hello"]"#]);
-    }
-    assert_eq!(removed.answers, [REFUSED]);
-    join_all(members.iter_mut().map(|member| member.until(0, "secret"))).await;
-    assert_eq!((count("live_runs"), count("live_time_checks")), (before + 40, 0));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_member_whose_access_ends_by_the_clock_gets_no_later_message() {
-    // Between two time checks, which come each second.
-    const MEMBERSHIP_MS: u64 = 5_300;
-    let shop = shop();
-    let root = client_of(&shop.node, &shop.root);
-    let subscribe = |user: &str| {
-        Subscriber::new("m", &[page("private", 0, 50)])
-            .with_token(&shop.provider.token(1, user))
-            .at(&shop.node)
-    };
-    let now_ms = async || ask(&root, &bare("time")).await.1.trim_matches('"').parse::<u64>().unwrap();
-    apply(&root, &post(0, 1, "early")).await;
-    // Their runs have the later message, and must not serve the former member.
-    let mut staying = Vec::new();
-    for number in 0..10 {
-        apply(&root, &membership("join", 0, &format!("shop:{number}"))).await;
-        staying.push(subscribe(&number.to_string()).await);
-    }
-    let mut member = subscribe("ann").await;
-    apply(&root, &format!(r#"{{"join":{{"room":0,"user":"shop:ann","for-ms":{MEMBERSHIP_MS}}}}}"#)).await;
-    let end_ms = now_ms().await + MEMBERSHIP_MS;
-    member.until(0, "early").await;
-    while now_ms().await < end_ms {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    apply(&root, &post(0, 2, "late")).await;
-    join_all(staying.iter_mut().map(|other| other.until(0, "late"))).await;
-    while member.answers != [REFUSED] {
-        assert_eq!(member.answers, [r#"["early"]"#]);
-        member.next().await.unwrap();
-    }
 }
