@@ -26,6 +26,8 @@ RELEASES := fc179f2 0bf8cdc dc1bfd4 f40e177 de3eb26
 LAST_RELEASE := $(lastword $(RELEASES))
 # The last release that adopted a resident machine's snapshots without restoring them.
 UNPROVEN_RELEASE := de3eb26
+# The last one whose end users shared instances.
+SHARING_RELEASE := de3eb26
 
 CARGO_TEST := cargo test --locked
 # Builds the program with the dependencies' features that tests add, so that `make test` has done it already.
@@ -229,6 +231,7 @@ test-upgrade-%: prepare
 	$(TESTED_BUILD)
 	tests/released/upgrade "$(TOOLS)/released/$*" $(TESTED)
 	$(if $(filter $(UNPROVEN_RELEASE),$*),tests/released/unrestorable "$(TOOLS)/released/$*" $(TESTED))
+	$(if $(filter $(SHARING_RELEASE),$*),STATEHOUSE="$(TOOLS)/released/$*" python3 -B tests/typed/separation_upgrade.py $(TESTED))
 
 .PHONY: build-last-release
 build-last-release: prepare
