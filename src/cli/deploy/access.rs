@@ -271,7 +271,8 @@ impl AccessPlanner<'_> {
     fn strangers_role_on(&self, machine: &str) -> Option<&String> {
         let (spec, state) = (&self.application.access, self.state);
         let anonymous = spec.anonymous.iter().chain([&state.anonymous]).map(|it| &it.role);
-        let mut roles = spec.issuers.iter().chain(&state.issuers).flat_map(Issuer::all_roles).chain(anonymous);
+        let mut roles =
+            spec.issuers.iter().chain(&state.issuers).flat_map(Issuer::all_roles).chain(anonymous);
         roles.find(|name| match spec.roles.iter().find(|role| role.name == **name) {
             Some(listed) => listed.grants.iter().any(|grant| grant.is_on(machine)),
             None => {

@@ -102,7 +102,10 @@ fn a_retired_secret_and_a_renamed_issuer_are_refused() {
 #[test]
 fn a_machine_whose_memory_end_users_share_is_named() {
     let (node, checkout) = (Node::temporary(&[]), Checkout::new());
-    checkout.edit("[roles.customer]", &format!("[machines.tally]\nmodule = {:?}\n[roles.customer]", component("counter")));
+    checkout.edit(
+        "[roles.customer]",
+        &format!("[machines.tally]\nmodule = {:?}\n[roles.customer]", component("counter")),
+    );
     let is_named = || checkout.deploy(&node, "").stderr.contains("share the memory");
     assert!(!is_named());
 
@@ -112,6 +115,9 @@ fn a_machine_whose_memory_end_users_share_is_named() {
     assert!(!is_named());
 
     checkout.edit("\"email\"] }", "\"email\"] }, { right = \"query\", machine = \"tally\" }");
-    assert_has(&checkout.deploy(&node, "").stderr, &["role customer share the memory of tally", "is resident"]);
+    assert_has(
+        &checkout.deploy(&node, "").stderr,
+        &["role customer share the memory of tally", "is resident"],
+    );
     run(&node, "machine share-instances tally on").failed(1, &["is resident"]);
 }

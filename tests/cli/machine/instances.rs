@@ -70,7 +70,11 @@ fn clusters_draw_different_numbers_and_replicas_the_same() {
     let second = Node::start(join(&first, &place.path().join("b")).env("STATEHOUSE_TOKEN", &root));
     run_as(&first, &root, &["machine", "create", "shared", "--module", DICE]).ok();
     let ann = add(&first, &root, "ann", &[&["command", "query", "--machine", "shared"]]);
-    for change in [&["machine", "seed-random", "shared"][..], &["machine", "share-instances", "shared", "on"], &["machine", "isolate", "shared", "on"]] {
+    for change in [
+        &["machine", "seed-random", "shared"][..],
+        &["machine", "share-instances", "shared", "on"],
+        &["machine", "isolate", "shared", "on"],
+    ] {
         run_as(&first, &ann, change).failed(1, &["manage"]);
         run_as(&second, &root, change).ok();
         let thrown = run_as(&first, &ann, &["apply", "shared", SIDES]);

@@ -5,7 +5,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use statehouse::{Client, Consistency};
 
-use super::{REFUSED, Subscriber, apply, ask, ask_thrice, bare, client_of, counter, membership, page, post, shop};
+use super::{
+    REFUSED, Subscriber, apply, ask, ask_thrice, bare, client_of, counter, membership, page, post, shop,
+};
 use crate::harness::process::assert_has;
 use crate::users::provider::Shop;
 
@@ -101,7 +103,10 @@ async fn only_equal_verdicts_share_an_answer() {
     }
     let (staff, guest) = (r#"["staff","hello"]"#, r#"["guest","hello"]"#);
     for (user, expected) in [("ann", staff), ("bob", guest), ("cy", guest), ("eve", DENIED), ("ann", staff)] {
-        assert_eq!(ask_thrice(&client_of(&shop.node, &shop.provider.token(1, user)), &latest).await, expected);
+        assert_eq!(
+            ask_thrice(&client_of(&shop.node, &shop.provider.token(1, user)), &latest).await,
+            expected
+        );
         assert_eq!(subscribe(&shop, user, latest.clone()).await.answers, [expected]);
     }
     assert!(counter(&shop.node, &shop.root, "query_cache_hits") >= 5);
