@@ -349,7 +349,6 @@ impl QueryPool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::guest::Guest;
     use crate::machine::isolation::ISOLATION_ROW;
     use crate::machine::principal;
     use crate::machine::view::Table;

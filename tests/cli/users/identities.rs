@@ -91,6 +91,12 @@ fn a_global_gives_no_command_another_user() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     SOON.until("two users share a batch", || {
         runtime.block_on(future::join_all((0..40).map(&call)));
-        shop.run("machine logs leaky").ok().contains("in a global")
+        let metrics = send_as(&shop.node.http, &shop.root, "GET /metrics", &[], "");
+        let total = |part: &str| -> f64 {
+            let name = format!("statehouse_batch_operations_{part}");
+            let lines = metrics.text().lines().filter(|line| line.starts_with(&name));
+            lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
+        };
+        total("sum") > total("count") + 100.0
     });
 }

@@ -123,8 +123,9 @@ async fn a_second_part_that_asks_for_its_user_fails_by_name() {
     let ann = client_of(&shop.node, &shop.provider.token(1, "ann"));
     for _ in 0..3 {
         let failure = ann.query("m", bare("nosy"), Consistency::Linearizable).await.unwrap_err();
-        assert_has(&failure.to_string(), &["after its access function"]);
+        assert_has(&failure.to_string(), &["the machine's log has the cause"]);
     }
+    assert_has(shop.run("machine logs m").ok(), &["after its access function"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
