@@ -86,8 +86,8 @@ def start(folder: Path, stack: contextlib.ExitStack) -> list[Node]:
     nodes: list[Node] = []
     ports = iter(free_ports(9))
     for name in "abc":
-        addresses = [f"127.0.0.1:{next(ports)}" for _ in range(3)]
-        flags = [word for pair in zip(["--client", "--peer", "--http"], addresses, strict=True) for word in pair]
+        pairs = [(flag, f"127.0.0.1:{next(ports)}") for flag in ["--client", "--peer", "--http"]]
+        flags = [word for pair in pairs for word in pair]
         nodes.append(Node(folder, name, *flags, *(["--join", nodes[0].client] if nodes else ["--bootstrap"])))
         stack.callback(nodes[-1].kill)
     return nodes
