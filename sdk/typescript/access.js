@@ -39,6 +39,12 @@ function encodeVerdict(name, verdict) {
   if (verdict === false || verdict === null || verdict === undefined) {
     throw new TableError(ACCESS_DENIED, `access denied to the query ${name}`);
   }
+  // These result from `list.length && isAllowed` or `name && isAllowed`, which mean to deny.
+  if (verdict === 0 || verdict === "") {
+    throw new TypeError(
+      `${name}: its verdict is ${show(verdict)}: return false to deny access, or [${show(verdict)}] to grant it`,
+    );
+  }
   // The result of `toJSON` is the replacer's argument, so it takes the original from its holder.
   const json = JSON.stringify(verdict, function (key) {
     const value = this[key];

@@ -32,7 +32,10 @@ export class Signature {
     const known = ["description", "args", "returns", "throws"];
     for (const [key, value] of Object.entries(options)) {
       const problem = !known.includes(key) ? "is unknown" : value === undefined ? "is undefined" : undefined;
-      if (problem) throw new TypeError(`${name}: \`${key}\` ${problem}; the options are ${known.join(", ")}`);
+      if (!problem) continue;
+      throw new TypeError(
+        `${name}: \`${key}\` ${problem}; the options are ${known.join(", ")}, and access for a query`,
+      );
     }
     this.description = options.description ?? "";
     this.parameters = checkMembers(options.args ?? {}, `${name}: args`);

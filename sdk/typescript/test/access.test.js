@@ -56,17 +56,18 @@ test("the rest gets the verdict, and others are refused", () => {
 });
 
 test("a verdict arrives as an equal copy, or fails by name", () => {
-  for (const verdict of [true, 0, "", "é".repeat(511), [null, false], { role: "staff", ids: [1.5] }]) {
+  for (const verdict of [true, [0], [""], "é".repeat(511), [null, false], { role: "staff", ids: [1.5] }]) {
     assert.deepEqual(passed(verdict), verdict);
   }
   const original = { role: "staff", team: undefined };
   assert.deepEqual(passed(original), { role: "staff" });
   for (const verdict of [false, null, undefined])
     assert.throws(() => passed(verdict), { details: { code: 6 } });
+  for (const verdict of [0, ""]) assert.throws(() => passed(verdict), /return false to deny access/);
   const wrong = [
     1n,
     Number.NaN,
-    -0,
+    [-0],
     new Date(),
     new Set(),
     [undefined],

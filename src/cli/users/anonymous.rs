@@ -9,12 +9,13 @@ use super::limits::{self, LimitOptions};
 use crate::access::{AnonymousAccess, EnvironmentRole, check_name};
 use crate::cli::{Global, Usage, output};
 use crate::client::Client;
+use crate::machine::environment;
 
 #[derive(Debug, Args)]
 pub struct Anonymous {
     /// Their role, which may grant only `call`
     role: Option<String>,
-    /// Refuse all callers without a token
+    /// Take their role away: outside the environments, or in that of --env
     #[arg(long, conflicts_with_all = ["role", "limit"])]
     none: bool,
     /// Show or set their role in this environment; all environments share the limits
@@ -38,6 +39,14 @@ impl Anonymous {
             return changed(global, &client.set_anonymous_in(anonymous).await?);
         }
         let in_environments = in_environments.unwrap_or_default();
+        if let Some(own) =
+            self.role.as_deref().and_then(environment::of).filter(|it| environment::check_name(it).is_ok())
+        {
+            return Err(Usage(format!(
+                "this role of the environment {own} would replace the role outside it: give --env {own}"
+            ))
+            .into());
+        }
         for EnvironmentRole { environment, role } in in_environments.iter().filter(|_| !global.json) {
             output::notice(format_args!(
                 "in the environment {environment}, they have the role {role}: see --env"

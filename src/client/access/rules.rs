@@ -7,6 +7,7 @@ use super::keys::Keys;
 use super::record::{Membership, Right, RoleGrant, RoleRecord, RulesChange, Settings, UserRecord};
 use super::token::{Claims, SECRET_BYTES};
 use super::{ALL_FUNCTIONS, CALL, ROOT};
+use crate::machine::environment;
 
 /// The users and roles of a cluster. Copies share the records.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -45,6 +46,8 @@ pub struct User<'r> {
     rules: &'r Rules,
     record: &'r UserRecord,
     roles: &'r [String],
+    /// The environment outside which it has no rights.
+    environment: Option<&'r str>,
 }
 
 impl Rules {
@@ -58,14 +61,15 @@ impl Rules {
         if identity.token_revision.is_some_and(|revision| revision < record.tokens_since) {
             return Err(format!("the tokens of {name:?} were revoked: log in again"));
         }
-        Ok(User { rules: self, record, roles: &record.roles })
+        Ok(User { rules: self, record, roles: &record.roles, environment: None })
     }
 
-    /// A user with these roles and an empty record: an end user, or a caller without a token.
+    /// A user with these roles and an empty record: an end user, or a caller without a token. One that
+    /// belongs to an environment has no rights outside it, whatever the roles grant.
     #[doc(hidden)]
-    pub fn holder_of<'r>(&'r self, roles: &'r [String]) -> User<'r> {
+    pub fn holder_of<'r>(&'r self, roles: &'r [String], environment: Option<&'r str>) -> User<'r> {
         static EMPTY: LazyLock<UserRecord> = LazyLock::new(UserRecord::default);
-        User { rules: self, record: &EMPTY, roles }
+        User { rules: self, record: &EMPTY, roles, environment }
     }
 
     /// Issues a token for an existing user.
@@ -107,7 +111,12 @@ impl Rules {
             RulesChange::RevokeRole(Membership { user, role }) if role == ROOT => user,
             _ => return None,
         };
-        let users = self.users.values().map(|record| User { rules: self, record, roles: &record.roles });
+        let users = self.users.values().map(|record| User {
+            rules: self,
+            record,
+            roles: &record.roles,
+            environment: None,
+        });
         let (leaving, remaining): (Vec<User<'_>>, Vec<User<'_>>) =
             users.filter(|user| user.is_administrator()).partition(|user| user.record.name == *name);
         let has_password = |users: &[User<'_>]| users.iter().any(|user| !user.record.password.is_empty());
@@ -129,12 +138,16 @@ impl<'r> User<'r> {
 
     fn grants(self) -> impl Iterator<Item = &'r RoleGrant> + Clone {
         let roles = self.roles.iter().filter_map(|role| self.rules.roles.get(role));
-        roles.flat_map(|role| &role.grants)
+        roles.flat_map(|role| &role.grants).filter(move |grant| {
+            self.environment.is_none()
+                || grant.right == Right::Upload as i32
+                || environment::of(&grant.machine) == self.environment
+        })
     }
 
     /// Whether the user may do everything.
     pub fn is_administrator(self) -> bool {
-        self.roles.iter().any(|role| role == ROOT)
+        self.environment.is_none() && self.roles.iter().any(|role| role == ROOT)
             || self.grants().any(|grant| grant.right == Right::Administer as i32)
     }
 

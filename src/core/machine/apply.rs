@@ -388,7 +388,7 @@ impl<'a> BatchRun<'a> {
             call_state.set_owner(Some(&Owner { user: editor.to_owned(), quota }));
         }
         self.blame(&operation.user);
-        self.run_for(&operation.user);
+        self.run_for_caller_of(operation);
         self.deferred.has_begun = false;
     }
 

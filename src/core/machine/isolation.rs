@@ -1,7 +1,8 @@
 //! Decides which inputs of a stored machine share an instance, and with it the guest's globals.
 //!
 //! From cluster version 11 on, an instance that has served a stranger serves nobody else, whatever the guest
-//! asks for: arguments and rows are as private as a name. Earlier batches follow `leak_check`.
+//! asks for: arguments and rows are as private as a name. An input that no client has sent has an instance of
+//! its own. Earlier batches follow `leak_check`.
 //!
 //! An operator can choose another [`InstanceRule`]. It is the row `Vi` of `Table::Leases`, which a rollback
 //! of the state keeps.
@@ -9,11 +10,12 @@
 use bytes::Bytes;
 
 use super::apply::{Abort, BatchRun, done};
+use super::batch::{Act, Operation};
 use super::guest::{Ending, Input};
 use super::outcome::{Context, HostCode, Outcome};
+use super::prefixes;
 use super::principal::{CallerKind, Principal};
 use super::view::{Table, View};
-use super::{prefixes, quota};
 use crate::error::Fault;
 use crate::id::ClusterVersion;
 
@@ -57,7 +59,7 @@ impl InstanceRule {
 /// The caller for whom an input runs.
 #[derive(Clone, Default)]
 enum InputCaller {
-    /// A user of the cluster, or the machine itself.
+    /// A user of the cluster, or a schedule.
     #[default]
     Trusted,
     /// With the roles and claims.
@@ -122,23 +124,18 @@ impl BatchRun<'_> {
         Ok(*self.isolation.rule.insert(rule))
     }
 
-    /// Runs the next inputs for `user`, who has sent them or pays for them.
-    pub(super) fn run_for(&mut self, user: &str) {
-        self.isolation.next = InputCaller::of(user);
+    /// Sets the caller of an operation's inputs. Only a command has a known one: a timer, a reply, a message
+    /// or the end of a lease may carry the data of any user, through other machines too.
+    pub(super) fn run_for_caller_of(&mut self, operation: &Operation) {
+        self.isolation.next = match operation.act {
+            Some(Act::Command(_)) => InputCaller::of(&operation.user),
+            _ => InputCaller::Unknown,
+        };
     }
 
-    /// Runs each of them apart from all others.
+    /// Runs each further input of the operation apart from all others.
     pub(super) fn run_for_unknown_caller(&mut self) {
         self.isolation.next = InputCaller::Unknown;
-    }
-
-    /// Runs them for the owner of a lease.
-    pub(super) fn run_for_owner_of(&mut self, lease: u64) -> Result<(), Fault> {
-        if self.separates_strangers() {
-            let owner = quota::lease_owner(self.host_rows().0, lease)?;
-            self.run_for(owner.as_deref().unwrap_or_default());
-        }
-        Ok(())
     }
 
     fn separates_strangers(&self) -> bool {

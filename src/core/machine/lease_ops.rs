@@ -171,7 +171,6 @@ impl BatchRun<'_> {
 
     fn end(&mut self, id: u64, lease: &Lease) -> Result<(), Abort> {
         self.blame_owner_of(id)?;
-        self.run_for_owner_of(id)?;
         let keys = self.call_state().remove_lease(id, lease)?;
         let input = Input::LeaseEnded { lease: id, keys: keys.clone() };
         let outcome = self.unattended_input(Source::LeaseEnd, input)?;

@@ -61,7 +61,7 @@ pub(super) async fn apply(
     Ok((applied, reason.filter(|_| caller.sees_internals(&node, &machine))))
 }
 
-/// A handle that authorizes a command again if the rules change before its turn.
+/// A handle that authorizes a command again if the rules change or its token expires before its turn.
 fn with_admission(
     node: &Node,
     caller: &Caller,
@@ -70,7 +70,7 @@ fn with_admission(
     rules_revision: u64,
 ) -> Node {
     let call = (node.clone(), caller.clone(), machine.clone(), command.clone());
-    node.with_admission(rules_revision, move || {
+    node.with_admission(rules_revision, caller.expires_ms(), move || {
         let (node, caller, machine, command) = call.clone();
         async move {
             caller.check_again(&node, &machine, FunctionKind::Command, &command).await?;
@@ -174,7 +174,7 @@ pub(super) async fn query(
     check_query(&request, request_bytes_max)?;
     let consistency = consistency?;
     let mut answered = node.query(&machine, request.clone(), consistency).await.map_err(redact)?;
-    if node.rules_revision() != rules_revision {
+    if node.rules_revision() != rules_revision || caller.has_expired(&node) {
         let confirmed = authorize_answer(node.clone(), &caller, &machine, (request, consistency), answered);
         answered = Box::pin(confirmed).await.map_err(redact)?;
     }
@@ -184,8 +184,9 @@ pub(super) async fn query(
     Ok(answered)
 }
 
-/// Authorizes a query during which the rules have changed, and repeats it if its caller has other roles now.
-/// This follows the run, so that it covers each queue in which the query has waited, at any node.
+/// Authorizes a query during which the rules have changed or the token has expired, and repeats it if its
+/// caller has other roles now. This follows the run, so that it covers each queue in which the query has
+/// waited, at any node.
 async fn authorize_answer(
     mut node: Node,
     caller: &Caller,

@@ -310,6 +310,9 @@ impl StreamRounds {
     async fn authorized_round(&mut self) -> Result<Option<LiveUpdate>, Error> {
         loop {
             let Some(update) = self.feed.round().await? else { return Ok(None) };
+            if self.caller.has_expired(&self.context.node) {
+                self.caller.check_user(&self.context.node)?;
+            }
             if self.context.node.rules_revision() == self.rules_revision {
                 return Ok(Some(update));
             }

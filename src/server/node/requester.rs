@@ -29,6 +29,8 @@ pub(in crate::node) struct Requester {
 pub(in crate::node) struct CommandAdmission {
     /// The revision of the rules before the decision.
     pub rules_revision: u64,
+    /// When the caller's token expires.
+    pub expires_ms: Option<u64>,
     /// Decides again, and returns the requester with its present roles.
     pub repeat: Box<dyn Fn() -> BoxFuture<'static, Result<Requester, Error>> + Send + Sync>,
 }
@@ -66,9 +68,12 @@ impl Requester {
         Requester { admission: Some(Arc::new(admission)), ..self.clone() }
     }
 
-    /// The admission of its command, unless the rules still have the revision at which it was given.
-    pub fn outdated_admission(&self, rules_revision: u64) -> Option<&CommandAdmission> {
-        self.admission.as_deref().filter(|admission| admission.rules_revision != rules_revision)
+    /// The admission of its command, if the rules have changed since then, or the token has expired.
+    pub fn outdated_admission(&self, rules_revision: u64, now_ms: u64) -> Option<&CommandAdmission> {
+        self.admission.as_deref().filter(|admission| {
+            admission.rules_revision != rules_revision
+                || admission.expires_ms.is_some_and(|end| end <= now_ms)
+        })
     }
 
     /// The reserved user that writes rows on behalf of this one.

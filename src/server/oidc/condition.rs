@@ -22,6 +22,8 @@ pub struct ClaimCondition<'t>(Vec<ClaimTest<'t>>);
 struct ClaimTest<'t> {
     claim: &'t str,
     is_negated: bool,
+    /// Whether its values begin with a bracket, outside of quotes.
+    has_bracket: bool,
     alternatives: Vec<ValuePattern<'t>>,
 }
 
@@ -55,6 +57,17 @@ impl<'t> ClaimCondition<'t> {
         self.0.iter().map(|test| test.claim)
     }
 
+    /// Refuses `groups!=[a,b]`. The brackets belong to the values, so it would admit both groups.
+    pub(super) fn check_brackets(&self) -> Result<(), String> {
+        self.0.iter().find(|test| test.is_negated && test.has_bracket).map_or(Ok(()), |test| {
+            Err(format!(
+                "the values of `{0}!=` begin with a bracket, so they would exclude nobody: write `{0}!=A,B`, \
+                 or put a value with a bracket in double quotes",
+                test.claim
+            ))
+        })
+    }
+
     /// The only value of a claim that it admits.
     pub(super) fn only_value(&self, claim: &str) -> Option<&str> {
         self.0.iter().find_map(|test| match &test.alternatives[..] {
@@ -63,13 +76,13 @@ impl<'t> ClaimCondition<'t> {
         })
     }
 
-    /// Checks that the provider vouches for each tested claim. A condition that tests a claim's flag decides
-    /// about that flag itself.
+    /// Checks that the provider vouches for each tested claim. A condition that lists the values of a
+    /// claim's flag decides about that flag itself.
     pub(super) fn check_trust(&self, all: &Value) -> Result<(), String> {
         for claim in self.claims() {
             trust::check_author(claim)?;
             if let Some(flag) = trust::unverified_flag_of_value(all, claim)?
-                && self.claims().all(|tested| tested != flag)
+                && !self.0.iter().any(|test| test.claim == flag && test.lists_values())
             {
                 return Err(trust::unverified(claim, &flag));
             }
@@ -113,6 +126,11 @@ impl<'t> ClaimCondition<'t> {
 }
 
 impl<'t> ClaimTest<'t> {
+    /// Whether it names each value that it admits.
+    fn lists_values(&self) -> bool {
+        !self.is_negated && self.alternatives.iter().all(|it| matches!(it, ValuePattern::Exact(_)))
+    }
+
     /// Takes a test from the start of `rest`.
     fn read(rest: &mut &'t str) -> Option<ClaimTest<'t>> {
         let (name, values) = rest.split_once('=')?;
@@ -126,7 +144,12 @@ impl<'t> ClaimTest<'t> {
             *rest = next;
             alternatives.push(ValuePattern::read(rest)?);
         }
-        Some(ClaimTest { claim, is_negated: claim != name, alternatives })
+        Some(ClaimTest {
+            claim,
+            is_negated: claim != name,
+            has_bracket: values.starts_with(['[', '(', '{']),
+            alternatives,
+        })
     }
 
     fn matches(&self, value: &Value) -> bool {

@@ -72,7 +72,7 @@ fn read_id(all: &Value, claim: &str) -> Result<String, String> {
         _ => return Err(lacks(claim)),
     };
     // Anybody can enter another person's address or number.
-    match trust::unverified_flag(all, claim)? {
+    match trust::unverified_flag_of_value(all, claim)? {
         Some(flag) => Err(trust::unverified(claim, &flag)),
         None => Ok(id),
     }

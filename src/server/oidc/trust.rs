@@ -44,7 +44,10 @@ pub(super) fn check_session(all: &Value) -> Result<(), String> {
 pub(super) fn unverified_flag(all: &Value, claim: &str) -> Result<Option<String>, String> {
     // The second is Better Auth's spelling.
     let mut flags = vec![format!("{claim}_verified"), format!("{claim}Verified")];
-    flags.extend((claim == "email").then(|| ENTRA_EMAIL_FLAG.to_owned()));
+    // The flags of the address also cover its copies, such as `https://example.com/email`.
+    if claim.rsplit(['.', '/', ':']).next() == Some("email") {
+        flags.extend(["email_verified", "emailVerified", ENTRA_EMAIL_FLAG].map(str::to_owned));
+    }
     for flag in flags {
         // Some providers, such as Cognito, send a text or a number.
         let is_set = |value: &Value| *value == true || *value == "true" || *value == 1 || *value == "1";
@@ -55,8 +58,8 @@ pub(super) fn unverified_flag(all: &Value, claim: &str) -> Result<Option<String>
     Ok(None)
 }
 
-/// Like [`unverified_flag`], but also for a claim that repeats an unverified address, as Firebase's
-/// `firebase.identities.email` does.
+/// Like [`unverified_flag`], but also for a claim that repeats an unverified address under another name,
+/// such as `preferred_username`.
 pub(super) fn unverified_flag_of_value(all: &Value, claim: &str) -> Result<Option<String>, String> {
     if let Some(flag) = unverified_flag(all, claim)? {
         return Ok(Some(flag));
@@ -90,7 +93,9 @@ pub fn check_deciding_claims(issuer: &Issuer) -> Result<Vec<String>, String> {
     let rules = issuer.rules();
     let mut claims = Vec::from_iter(UserClaim::parse(issuer.user_claim())?.claims());
     for condition in rules.requirements.iter().chain(rules.roles.iter().map(|it| &it.condition)) {
-        claims.extend(ClaimCondition::parse(condition)?.claims());
+        let condition = ClaimCondition::parse(condition)?;
+        condition.check_brackets()?;
+        claims.extend(condition.claims());
     }
     claims.sort_unstable();
     claims.dedup();

@@ -44,7 +44,8 @@ fn follow(node: &Node, host: &str, machine: &str) -> String {
 
 #[test]
 fn a_site_selects_its_environment_and_its_pages_reach_no_other() {
-    let (node, checkout) = (Node::temporary(&[PUBLIC[0], PUBLIC[1], "--http-origins=*"]), with_page(SITES));
+    let (node, checkout) =
+        (Node::temporary(&[PUBLIC[0], PUBLIC[1], "--http-origins=*", "--http-hosts=*"]), with_page(SITES));
     checkout.deploy(&node, "").ok();
     checkout.deploy(&node, "--env test").ok();
     // Returns the machine that has stored the note, or the refusal.
@@ -60,10 +61,15 @@ fn a_site_selects_its_environment_and_its_pages_reach_no_other() {
     for (address, machine, headers, expected) in [
         (&node.public, "desk", &[test_host, SAME_ORIGIN][..], "desk@test"),
         (&node.public, "desk", &[test_host], "desk@test"),
+        (&node.http, "desk", &[test_host], "desk@test"),
         (&node.public, "desk", &[SAME_ORIGIN], "desk"),
         // A page that calls the nodes by their own names.
         (&node.public, "desk", &[test_origin], "desk@test"),
         (&node.http, "desk", &[test_origin], "desk@test"),
+        // A page behind a proxy, which may change the host.
+        (&node.http, "desk", &[test_origin, SAME_ORIGIN], "desk@test"),
+        (&node.public, "desk", &["referer: https://test.example/a", SAME_ORIGIN], "desk@test"),
+        (&node.http, "desk@other", &[test_origin, SAME_ORIGIN], "403 []"),
         // The pages of 0.5.0 name their environment.
         (&node.public, "desk%40test", &[test_host, SAME_ORIGIN], "desk@test"),
         (&node.public, "desk@test", &[SAME_ORIGIN], "403 []"),
@@ -73,6 +79,7 @@ fn a_site_selects_its_environment_and_its_pages_reach_no_other() {
         (&node.public, "desk@test", &[], "desk@test"),
         (&node.public, "desk@test", &["origin: https://elsewhere.example"], "desk@test"),
         (&node.http, "desk@test", &[SAME_ORIGIN], "desk@test"),
+        (&node.http, "desk", &[test_origin, SAME_ORIGIN, "statehouse-console: 1"], "desk"),
     ] {
         assert_eq!(note(address, machine, headers), expected, "{address} {machine} {headers:?}");
     }
@@ -85,10 +92,12 @@ fn a_site_selects_its_environment_and_its_pages_reach_no_other() {
     assert!(!follow(&node, "localhost", "desk").contains("elsewhere.example"));
     assert_has(&follow(&node, "localhost", "desk@test"), &["in another environment"]);
 
-    // A site without hosts selects its environment only for its own pages.
     checkout.edit("path = 'web'", "path = 'web'\nhosts = 'real.example'");
-    checkout.edit("'test.example'", "[]");
     checkout.deploy(&node, "").ok();
+    // An open tab at a former host of the environment.
+    assert_eq!(note(&node.public, "desk", &["host: former.example", SAME_ORIGIN]), "403 []");
+    // A site without hosts selects its environment only for its own pages.
+    checkout.edit("'test.example'", "[]");
     checkout.deploy(&node, "--env test").ok();
     assert_eq!(note(&node.public, "desk", &["host: any.example", SAME_ORIGIN]), "desk@test");
     assert_eq!(note(&node.public, "desk", &["host: api.example"]), "desk");

@@ -7,7 +7,7 @@ use super::live::ACCEPT;
 use super::wire::{Connection, Events, Reply, send};
 use crate::harness::process::{Node, assert_has, component, directory};
 use crate::harness::wait::SOON;
-use crate::users::provider::Shop;
+use crate::users::provider::{Shop, now_seconds};
 use crate::users::{join, run_as};
 
 const PATH: &str = "/v1/machines/chores";
@@ -78,6 +78,18 @@ impl Crowd {
 
     /// Sends a call of Eve to `node`, and waits until a metric has counted it. Its answer is not read.
     fn enqueue(&self, node: &Node, request: &str, headers: &[&str], body: &str) -> Connection {
+        self.enqueue_with(&self.header("eve"), node, request, headers, body)
+    }
+
+    /// The same with this header for Eve's token.
+    fn enqueue_with(
+        &self,
+        eve: &str,
+        node: &Node,
+        request: &str,
+        headers: &[&str],
+        body: &str,
+    ) -> Connection {
         let (name, counting) = match (request.starts_with("GET"), headers.contains(&ACCEPT)) {
             (true, true) => ("statehouse_live_subscriptions ", &self.0.node),
             (true, false) => ("statehouse_queries_total ", &self.0.node),
@@ -87,8 +99,8 @@ impl Crowd {
             let page = send(&counting.http, "GET /metrics", &[&bearer(&self.0.root)], "");
             page.ok().lines().find_map(|line| line.strip_prefix(name)).expect(name).parse::<u64>().unwrap()
         };
-        let (before, eve, mut connection) = (count(), self.header("eve"), Connection::open(&node.http));
-        connection.write(request, &[headers, &[eve.as_str()]].concat(), body.as_bytes());
+        let (before, mut connection) = (count(), Connection::open(&node.http));
+        connection.write(request, &[headers, &[eve]].concat(), body.as_bytes());
         SOON.until("the call has arrived", || count() > before);
         connection
     }
@@ -221,6 +233,24 @@ fn a_revoked_grant_refuses_the_calls_that_wait_also_if_they_were_forwarded() {
         &[],
     );
     assert_eq!(send(&second.http, &query, &[&bearer(&crowd.0.root)], "").json(), "0");
+}
+
+#[test]
+fn calls_that_wait_do_not_outlast_their_token() {
+    let crowd = Crowd::on(Node::temporary(&[]));
+    let (node, query) = (&crowd.0.node, format!("GET {PATH}/read?key=1&steps=0&padding=0"));
+    let unread = crowd.hold_back_eve();
+    let end_seconds = now_seconds() + 10;
+    let eve = bearer(&crowd.0.provider.sign(1, &json!({}), &json!({ "sub": "eve", "exp": end_seconds })));
+    let waiting = [
+        crowd.enqueue_with(&eve, node, &format!("POST {PATH}/add"), &[], r#"{"key":1}"#),
+        crowd.enqueue_with(&eve, node, &format!("GET {PATH}/mark?label=own"), &[], ""),
+        crowd.enqueue_with(&eve, node, &query, &[ACCEPT], ""),
+    ];
+    SOON.until("the token has expired", || now_seconds() > end_seconds);
+    drop(unread);
+    assert_eq!(waiting.map(|mut call| call.read().status), [401; 3]);
+    assert_eq!(send(&node.http, &query, &[&bearer(&crowd.0.root)], "").json(), "0");
 }
 
 #[test]

@@ -69,6 +69,8 @@ fn an_unverified_address_gives_no_role_unless_the_condition_tests_its_flag() {
     assert_no_staff(&shop, &claims(json!(false)), &["\"staff\"", "`email` is not verified"]);
     set("staff if email=*@a.test and email_verified=*");
     assert_no_staff(&shop, &claims(json!("false")), &[]);
+    set("staff if email=*@a.test and email_verified!=false");
+    assert_no_staff(&shop, &claims(json!("False")), &["`email` is not verified"]);
 
     set("staff if email=*@a.test and email_verified=true,false");
     let events = watch(&shop.node, &shop.provider.sign(1, &json!({}), &claims(json!(false))));
@@ -212,4 +214,29 @@ fn an_issuer_of_one_tenant_keeps_its_names_and_passes_them_on_only_on_request() 
     shop.add_issuer(&other).failed(1, &["--same-users"]);
     shop.add_issuer(&format!("{other} --same-users")).ok();
     assert_eq!(sign_in("globex").json()["user"], "acme:ann");
+}
+
+#[test]
+fn a_copy_of_an_unverified_address_identifies_no_user_and_reaches_no_machine() {
+    const COPY: &str = "https://app.test/email";
+    let shop = Shop::on(Node::temporary(&[]));
+    let claims = |flag: bool| json!({ COPY: "x@a.test", "email_verified": flag });
+    shop.run(&format!("issuer set shop --claim {COPY}")).ok();
+    assert_has(shop.sign_in(&claims(true)).ok(), &["x@a.test"]);
+    assert!(!shop.sign_in(&claims(false)).ok().contains("x@a.test"));
+
+    shop.run(&format!("issuer set shop --user-claim {COPY} --same-users")).ok();
+    assert_eq!(shop.sign_in(&claims(true)).json()["user"], "shop:x@a.test");
+    assert_invalid(shop.sign_in(&claims(false)), "is not verified");
+    shop.run("issuer set shop --user-claim login --same-users").ok();
+    let named = json!({ "login": "x@a.test", "email": "x@a.test", "email_verified": false });
+    assert_invalid(shop.sign_in(&named), "`login` is not verified");
+}
+
+#[test]
+fn a_list_in_brackets_is_refused_where_it_would_exclude_nobody() {
+    let shop = Shop::on(Node::temporary(&[]));
+    let refused = shop.run_with("issuer set shop --require", "groups!=[banned,guests]");
+    assert!(refused.code != 0 && refused.stderr.contains("`groups!=A,B`"), "{refused:?}");
+    shop.run_with("issuer set shop --require", "groups!=\"[banned]\"").ok();
 }

@@ -41,9 +41,7 @@ impl BatchRun<'_> {
             stored.and_then(|stored| self.deferred.owners.iter().find(|owner| owner.user == stored.user));
         let changed = changed.cloned();
         self.call_state().set_owner(changed.as_ref().or(stored));
-        let user = stored.map_or("", |owner| owner.user.as_str());
-        self.blame(user);
-        self.run_for(user);
+        self.blame(stored.map_or("", |owner| owner.user.as_str()));
     }
 
     /// Counts the command that has just ended.

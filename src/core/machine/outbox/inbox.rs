@@ -64,7 +64,7 @@ pub struct Delivery {
     #[prost(message, optional, tag = "7")]
     #[doc(hidden)]
     pub source: Option<LogPoint>,
-    /// The strangers that caused messages, by the ids of those: for the receiver's guard and isolation.
+    /// The strangers that caused messages, by the ids of those: for the receiver's guard.
     #[prost(btree_map = "uint64, fixed64", tag = "8")]
     #[doc(hidden)]
     pub culprits: BTreeMap<u64, u64>,
@@ -221,10 +221,6 @@ impl BatchRun<'_> {
             return Ok(delivery.denial(message.id));
         }
         self.tally.culprit = delivery.culprits.get(&message.id).copied().map_or(Culprit::TRUSTED, Culprit);
-        match self.tally.culprit {
-            Culprit::TRUSTED => self.run_for(""),
-            _ => self.run_for_unknown_caller(),
-        }
         let origin = Origin::Machine(environment::local(&delivery.sender).to_owned());
         let receipt = self.command_from(Source::Message, origin, message.id, message.command.clone())?;
         Ok(match receipt.status() {

@@ -117,6 +117,11 @@ impl Caller {
         }
     }
 
+    /// Whether the client's token has expired since its request began.
+    pub fn has_expired(&self, node: &Node) -> bool {
+        self.expires_ms().is_some_and(|expires_ms| expires_ms <= node.cluster_clock().token_ms())
+    }
+
     /// The node as the user's requests reach it: machines can then ask for the name, and the user's quota
     /// applies.
     pub fn through(&self, node: &Node) -> Node {
@@ -146,11 +151,7 @@ impl Caller {
     }
 
     /// Decides by the present rules. While users are not enabled, all but strangers may do everything.
-    pub(super) fn decide(
-        &self,
-        node: &Node,
-        is_allowed: impl FnOnce(User<'_>) -> bool,
-    ) -> Result<bool, Refusal> {
+    pub(super) fn decide(&self, node: &Node, is_allowed: impl Fn(User<'_>) -> bool) -> Result<bool, Refusal> {
         match self {
             Caller::EndUser(user) => strangers::decide_for_end_user(node, user, is_allowed),
             Caller::Visitor(_) => strangers::decide_for_visitor(node, is_allowed),
@@ -183,7 +184,7 @@ impl Caller {
         &self,
         node: &Node,
         machine: &str,
-        is_allowed: impl FnOnce(User<'_>) -> bool,
+        is_allowed: impl Fn(User<'_>) -> bool,
         action: fmt::Arguments<'_>,
     ) -> Result<(), Refusal> {
         audit::note_machine(machine);
@@ -253,10 +254,10 @@ impl Caller {
         node: &Node,
         right: Right,
         machine: &str,
-        keys: impl IntoIterator<Item = Keys<'k>>,
+        keys: impl IntoIterator<Item = Keys<'k>> + Clone,
     ) -> Result<(), Refusal> {
         let is_allowed = |user: User<'_>| {
-            node.is_kv(machine) && keys.into_iter().all(|keys| user.reaches(right, machine, keys))
+            node.is_kv(machine) && keys.clone().into_iter().all(|keys| user.reaches(right, machine, keys))
         };
         self.demand(
             node,

@@ -9,6 +9,7 @@ use super::{Caller, Refusal, token};
 use crate::access::{DEVELOPMENT_ISSUER, StrangerLimits, User};
 use crate::error::Error;
 use crate::id::ClusterVersion;
+use crate::machine::environment;
 use crate::node::{Node, Stranger};
 use crate::oidc::{self, EndUser};
 
@@ -79,19 +80,19 @@ impl Caller {
 pub(super) fn decide_for_end_user(
     node: &Node,
     user: &EndUser,
-    is_allowed: impl FnOnce(User<'_>) -> bool,
+    is_allowed: impl Fn(User<'_>) -> bool,
 ) -> Result<bool, Refusal> {
     node.check_ban(&user.name).map_err(Refusal::Denied)?;
     let issuer = node.check_end_user(user).map_err(Refusal::Invalid)?;
     // A developer can act as a user before the application has any issuer.
     let is_free = issuer.name == DEVELOPMENT_ISSUER && !issuer.has_roles() && !node.has_rules();
     let profile = user.profile_for(&issuer).map_err(Refusal::Invalid)?;
-    Ok(is_free || is_allowed(node.rules().holder_of(&profile.roles)))
+    Ok(is_free || is_allowed(node.rules().holder_of(&profile.roles, environment::of(&issuer.name))))
 }
 
 pub(super) fn decide_for_visitor(
     node: &Node,
-    is_allowed: impl FnOnce(User<'_>) -> bool,
+    is_allowed: impl Fn(User<'_>) -> bool,
 ) -> Result<bool, Refusal> {
     let roles = node.anonymous_roles();
     if roles.is_empty() {
@@ -99,7 +100,10 @@ pub(super) fn decide_for_visitor(
         return Err(if node.has_issuers() { Refusal::Invalid(why.into()) } else { Refusal::Anonymous });
     }
     check_started(node)?;
-    Ok(is_allowed(node.rules().holder_of(&roles)))
+    let rules = node.rules();
+    Ok(roles
+        .iter()
+        .any(|(role, own)| is_allowed(rules.holder_of(std::slice::from_ref(role), own.as_deref()))))
 }
 
 pub(super) fn node_for_end_user(node: &Node, user: &EndUser) -> Node {

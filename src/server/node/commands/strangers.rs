@@ -50,7 +50,8 @@ impl Commands {
         // The commands before it may have crashed meanwhile.
         requester.check_crashes(&machine.record.name, command)?;
         let mut operation = Cow::Borrowed(operation);
-        if let Some(admission) = requester.outdated_admission(self.catalog.rules_revision()) {
+        let now_ms = self.context.cluster_clock.token_ms();
+        if let Some(admission) = requester.outdated_admission(self.catalog.rules_revision(), now_ms) {
             let present = (admission.repeat)().await?;
             self.router.set_user(&present, group, operation.to_mut());
         }

@@ -40,10 +40,12 @@ impl Node {
         self.parts.issuers.set_anonymous_in(&self.requester, anonymous).await
     }
 
-    /// The roles of callers without a token: that of the cluster, and those of its environments.
-    pub(crate) fn anonymous_roles(&self) -> Vec<String> {
+    /// The roles of callers without a token: that of the cluster, and each environment's with its name.
+    pub(crate) fn anonymous_roles(&self) -> Vec<(String, Option<String>)> {
         let catalog = self.parts.base.catalog.load();
         let own = Some(&catalog.anonymous.role).filter(|role| !role.is_empty());
-        own.into_iter().chain(catalog.environment_roles.values().map(|it| &it.role)).cloned().collect()
+        let others =
+            catalog.environment_roles.values().map(|it| (it.role.clone(), Some(it.environment.clone())));
+        own.map(|role| (role.clone(), None)).into_iter().chain(others).collect()
     }
 }

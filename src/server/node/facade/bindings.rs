@@ -1,11 +1,13 @@
 //! The methods of [`Node`] for hooks, schedules, sites and reserved functions.
 
+use std::ops::Bound;
 use std::sync::Arc;
 
 use super::Node;
 use crate::access::{Binding, BindingAction, PartKind};
 use crate::bindings::HookEvent;
 use crate::error::Error;
+use crate::machine::environment;
 use crate::machine::outcome::Refusal;
 
 /// Bindings.
@@ -24,6 +26,15 @@ impl Node {
         let sites = || catalog.bindings.values().filter_map(|it| Some((it, &it.site.as_ref()?.hosts)));
         let listing = sites().find(|(_, hosts)| hosts.iter().any(|it| it.eq_ignore_ascii_case(host)));
         listing.or_else(|| sites().find(|(_, hosts)| hosts.is_empty())).map(|(binding, _)| binding.clone())
+    }
+
+    /// Whether a machine has a namesake in an environment, and its own pages have a site with hosts. A page
+    /// at any other host may then be that of an environment whose site has moved.
+    pub(crate) fn needs_known_page(&self, machine: &str) -> bool {
+        let (catalog, start) = (self.parts.base.catalog.load(), environment::join(machine, Some("")));
+        let next = catalog.machines.range::<str, _>((Bound::Included(&*start), Bound::Unbounded)).next();
+        let mut outside = catalog.bindings.values().filter(|it| environment::of(&it.name).is_none());
+        next.is_some_and(|(name, _)| name.starts_with(&*start)) && outside.any(|it| it.site.is_some())
     }
 
     /// Applies an event of a hook, unless it has succeeded before. Returns the refusal, if there is one.

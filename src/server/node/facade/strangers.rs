@@ -31,17 +31,20 @@ impl Node {
     }
 
     /// A handle for one command, which was admitted at `rules_revision`. If the rules have changed when its
-    /// turn comes, `admit_again` refuses it, or returns a handle with the caller's present roles.
+    /// turn comes, or `expires_ms` has passed, `admit_again` refuses it, or returns a handle with the
+    /// caller's present roles.
     pub(crate) fn with_admission<F>(
         &self,
         rules_revision: u64,
+        expires_ms: Option<u64>,
         admit_again: impl Fn() -> F + Send + Sync + 'static,
     ) -> Node
     where
         F: Future<Output = Result<Node, Error>> + Send + 'static,
     {
         let repeat = Box::new(move || admit_again().map_ok(|node| node.requester.clone()).boxed());
-        let requester = self.requester.with_admission(CommandAdmission { rules_revision, repeat });
+        let requester =
+            self.requester.with_admission(CommandAdmission { rules_revision, expires_ms, repeat });
         Node { parts: self.parts.clone(), requester }
     }
 

@@ -134,7 +134,6 @@ impl Issuers {
             access::check_name("role", &anonymous.role).map_err(Error::Invalid)?;
         }
         self.catalog.check_version(ClusterVersion::ENVIRONMENTS, "environments").await?;
-        // Callers without a token have the roles of all environments, and only the grants keep those apart.
         self.router.confirm_catalog().await?;
         let EnvironmentRole { environment: own, role } = &anonymous;
         let record = self.catalog.rules().roles.get(role).cloned();
@@ -142,9 +141,9 @@ impl Issuers {
         if let Some(machine) = machines.find(|it| !it.is_empty() && environment::of(it) != Some(own.as_str()))
         {
             return Err(Error::FailedPrecondition(format!(
-                "the role {role:?} would open {machine:?}, which is outside the environment {own}: name a \
-                 role of that environment, such as {:?}",
-                environment::join(environment::local(role), Some(own.as_str()))
+                "the role {role:?} has a grant on {machine:?}, which is outside the environment {own}: name \
+                 a role whose grants are all on machines such as {:?}",
+                environment::join(environment::local(machine), Some(own.as_str()))
             )));
         }
         self.change(requester, IssuerChange::SetAnonymousIn(anonymous)).await

@@ -24,11 +24,23 @@ pub fn resolve<'n>(
     client: &ClientInfo,
     name: &'n str,
 ) -> Result<Cow<'n, str>, Error> {
+    if head.headers.contains_key("statehouse-console") {
+        return Ok(name.into());
+    }
     let page = site_of_page(node, head, client);
     let (local, named) = environment::split(name);
     if named.is_none() {
-        let site = page.or_else(|| client.is_public.then(|| site_listing(node, addressee(head)))?);
-        return Ok(site.map_or(name.into(), |site| environment::resolve(&site.name, name)));
+        return match page.or_else(|| site_listing(node, addressee(head))) {
+            Some(site) => Ok(environment::resolve(&site.name, name)),
+            None if client.is_public && is_of_own_page(head) && node.needs_known_page(name) => {
+                Err(Error::Denied(format!(
+                    "no site has the host {}, so the environment of this page is unknown: open the site's \
+                     present address, or add this host to its `hosts`",
+                    shown(addressee(head))
+                )))
+            }
+            None => Ok(name.into()),
+        };
     }
     let Some(site) = page.filter(|site| environment::of(&site.name) != named) else { return Ok(name.into()) };
     let other_remedy =
@@ -42,17 +54,27 @@ pub fn resolve<'n>(
     )))
 }
 
-/// The site whose page has sent a request.
+/// The site whose page has sent a request. A proxy may have changed `Host`, so the page's own address comes
+/// first.
 fn site_of_page(node: &Node, head: &Parts, client: &ClientInfo) -> Option<Arc<Binding>> {
-    if !is_same_origin(head) {
-        return site_listing(node, authority_in(header_text(head, "origin")?)?);
-    }
-    // The other port has only the console's pages. Without TLS, a browser's GET has only `Referer`.
-    let is_of_page = client.is_public
-        && (head.headers.contains_key("sec-fetch-site")
-            || head.headers.contains_key("origin")
-            || header_text(head, "referer").and_then(authority_in) == Some(addressee(head)));
-    is_of_page.then(|| node.site(&host_of(addressee(head)).unwrap_or_default()))?
+    page_address(head).and_then(|page| site_listing(node, page)).or_else(|| {
+        let site =
+            is_of_own_page(head).then(|| node.site(&host_of(addressee(head)).unwrap_or_default()))??;
+        // Only the public port serves a site at every host.
+        (client.is_public || lists_hosts(&site)).then_some(site)
+    })
+}
+
+/// The `HOST` or `HOST:PORT` of the page that has sent a request. A GET of its own origin has only `Referer`.
+fn page_address(head: &Parts) -> Option<&str> {
+    let referer = header_text(head, "referer").filter(|_| is_same_origin(head));
+    header_text(head, "origin").or(referer).and_then(authority_in)
+}
+
+/// Whether a page has sent the request to its own origin.
+fn is_of_own_page(head: &Parts) -> bool {
+    is_same_origin(head)
+        && (head.headers.contains_key("sec-fetch-site") || page_address(head) == Some(addressee(head)))
 }
 
 /// The site that lists the host of `HOST` or `HOST:PORT`.
