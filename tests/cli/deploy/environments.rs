@@ -185,7 +185,7 @@ fn users_have_rights_only_in_their_environment_and_machines_see_the_roles_of_the
     let grant = ["role", "grant", "visitor@staging", "manage", "--machine", "app@staging"];
     run_as(&node, &root, &grant).failed(1, &["only `call`"]);
     run_as(&node, &root, &["auth", "anonymous", "--env", "staging", "moderator"])
-        .failed(1, &["outside the environment staging", "app@staging"]);
+        .failed(1, &["outside the environment staging", "*@staging"]);
     // Grants by hand open nothing outside, either.
     for role in ["visitor@staging", "moderator@staging"] {
         run_as(&node, &root, &["role", "grant", role, "call", "--machine", "app", "--function", "*"]).ok();

@@ -9,7 +9,7 @@ use super::{Checkout, KEYS, Node, run};
 use crate::harness::process::assert_has;
 use crate::http::wire::{Connection, send};
 
-const SITES: &str = "[site]\npath = 'web'\n[env.test]\nsite.hosts = 'test.example'\n";
+const SITES: &str = "[site]\npath = 'web'\n[env.test]\nsite.hosts = ['test.example', '127.0.0.2']\n";
 const LOGINS: &str = "[issuers.login]
 url = 'https://login.invalid'
 audience = 'real'
@@ -44,8 +44,7 @@ fn follow(node: &Node, host: &str, machine: &str) -> String {
 
 #[test]
 fn a_site_selects_its_environment_and_its_pages_reach_no_other() {
-    let (node, checkout) =
-        (Node::temporary(&[PUBLIC[0], PUBLIC[1], "--http-origins=*", "--http-hosts=*"]), with_page(SITES));
+    let (node, checkout) = (Node::temporary(&[PUBLIC[0], PUBLIC[1], "--http-origins=*"]), with_page(SITES));
     checkout.deploy(&node, "").ok();
     checkout.deploy(&node, "--env test").ok();
     // Returns the machine that has stored the note, or the refusal.
@@ -61,7 +60,7 @@ fn a_site_selects_its_environment_and_its_pages_reach_no_other() {
     for (address, machine, headers, expected) in [
         (&node.public, "desk", &[test_host, SAME_ORIGIN][..], "desk@test"),
         (&node.public, "desk", &[test_host], "desk@test"),
-        (&node.http, "desk", &[test_host], "desk@test"),
+        (&node.http, "desk", &["host: 127.0.0.2"], "desk@test"),
         (&node.public, "desk", &[SAME_ORIGIN], "desk"),
         // A page that calls the nodes by their own names.
         (&node.public, "desk", &[test_origin], "desk@test"),
@@ -97,7 +96,7 @@ fn a_site_selects_its_environment_and_its_pages_reach_no_other() {
     // An open tab at a former host of the environment.
     assert_eq!(note(&node.public, "desk", &["host: former.example", SAME_ORIGIN]), "403 []");
     // A site without hosts selects its environment only for its own pages.
-    checkout.edit("'test.example'", "[]");
+    checkout.edit("['test.example', '127.0.0.2']", "[]");
     checkout.deploy(&node, "--env test").ok();
     assert_eq!(note(&node.public, "desk", &["host: any.example", SAME_ORIGIN]), "desk@test");
     assert_eq!(note(&node.public, "desk", &["host: api.example"]), "desk");
