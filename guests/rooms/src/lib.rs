@@ -46,6 +46,7 @@ mod imports {
     pub use statehouse_guest::component::random_u64;
 
     #[link(wasm_import_module = "statehouse:machine/identity@0.1.0")]
+    // SAFETY: by the canonical ABI, the function writes an `option<string>`, which is three words.
     unsafe extern "C" {
         #[link_name = "user"]
         safe fn write_user(option: &mut [usize; 3]);

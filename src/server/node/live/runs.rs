@@ -417,10 +417,8 @@ impl SharedRuns {
             size_of::<LiveRun>() + request.len() + verdict_bytes + answer.size_bytes() + reads.size_bytes();
         let _memory = self.count_memory(call, bytes)?;
         let (reads, at_ms, crash_reports) = (pinned.track(reads), server.now_ms(), AtomicU32::new(0));
-        let end = end_ms.map(|end_ms| {
-            let wait_ms = end_ms.saturating_sub(time_ms).max(END_WAIT_MS_MIN);
-            RunEnd { time_ms: end_ms, at_ms: at_ms.saturating_add(wait_ms) }
-        });
+        let wait_ms = |end_ms: u64| end_ms.saturating_sub(time_ms).max(END_WAIT_MS_MIN);
+        let end = end_ms.map(|time_ms| RunEnd { time_ms, at_ms: at_ms.saturating_add(wait_ms(time_ms)) });
         let run = Arc::new(LiveRun {
             request,
             verdict: call.verdict.clone(),
@@ -444,11 +442,15 @@ impl SharedRuns {
         } else {
             self.checks.add(&run);
         }
-        let mut index = self.index.lock();
-        let finished = &mut index.entry(call.key(is_personal)).finished;
-        finished.truncate(FINDABLE_MAX - 1);
-        finished.insert(0, Arc::downgrade(&run));
+        self.set_newest(call.key(is_personal), &run);
         Ok(run)
+    }
+
+    fn set_newest(&self, key: RunKey, run: &Arc<LiveRun>) {
+        let mut index = self.index.lock();
+        let finished = &mut index.entry(key).finished;
+        finished.truncate(FINDABLE_MAX - 1);
+        finished.insert(0, Arc::downgrade(run));
     }
 
     fn newest(&self, key: RunKey) -> Option<Arc<LiveRun>> {

@@ -129,7 +129,7 @@ async fn a_second_part_that_asks_for_its_user_fails_by_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn users_who_follow_a_query_with_random_numbers_get_their_own() {
+async fn subscribers_of_a_query_with_random_numbers_get_their_own() {
     let shop = shop();
     let ann = subscribe(&shop, "ann", bare("dice")).await;
     assert_ne!(subscribe(&shop, "bob", bare("dice")).await.answers, ann.answers);
