@@ -303,12 +303,21 @@ impl<'a> LibraryCopy<'a> {
             let file = self.file(path);
             let changed = match self.current.get(path) {
                 Some(text) => replace(&file, text.replace(GO_IMPORT, &self.go_import).as_bytes()),
-                None => fs::remove_file(&file),
+                None => fs::remove_file(&file).map(|()| remove_empty_folders(&file)),
             };
             changed.with_context(|| format!("cannot change {}", file.display()))?;
         }
         fs::remove_file(&marker).with_context(|| format!("cannot remove {}", marker.display()))?;
         Ok(changes)
+    }
+}
+
+/// Removes the folders that had no other file than this one.
+fn remove_empty_folders(file: &Path) {
+    for folder in file.ancestors().skip(1) {
+        if fs::remove_dir(folder).is_err() {
+            break;
+        }
     }
 }
 
