@@ -2,7 +2,7 @@
 //!
 //! Code that saves and restores in chunks tends to break above some size: a length of one or two bytes, a
 //! fixed buffer, a list of arguments, a second chunk. A few examples never get there. So the examples that
-//! enlarge the snapshot are repeated ([`recipe`]), in three phases:
+//! enlarge the snapshot are repeated (`recipe`), in three phases:
 //! 1. with short words, to get more than 65,535 items, for at most half of the time;
 //! 2. with one word of more than 255, 4,096 and 65,535 bytes, as far as the machine keeps such words;
 //! 3. with the longest of those words, up to the final size.
