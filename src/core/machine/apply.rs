@@ -135,7 +135,7 @@ pub fn stored_agreed(
 }
 
 /// `agreed`: whether an input that runs out of fuel or stack needs a decision in the log.
-fn run_stored(
+pub(super) fn run_stored(
     applied_state: &AppliedState,
     index: Index,
     (batch, agreed): (&Batch, bool),

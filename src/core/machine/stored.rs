@@ -5,8 +5,9 @@ use std::sync::Arc;
 use super::apply::{self, Applied, BatchError};
 use super::batch::{AppliedState, Batch};
 use super::guest::{Components, Guest, Nobody};
-use super::plan::Plans;
+use super::plan::{BatchPlan, Plans};
 use super::resident::Halt;
+use super::verdicts::RETRY_BUDGET_FACTOR;
 use super::view::View;
 use crate::id::{Digest, Index};
 
@@ -88,6 +89,33 @@ impl Stored {
             None => &mut Nobody,
         };
         Ok(apply::stored(applied_state, index, batch, view, guest)?)
+    }
+
+    /// Like [`apply_alone`](Self::apply_alone), but first retries with a larger budget, as a leader does.
+    #[doc(hidden)]
+    pub fn apply_retrying(
+        &mut self,
+        applied_state: &AppliedState,
+        index: Index,
+        batch: &Batch,
+        view: Arc<dyn View>,
+    ) -> Result<Applied, Halt> {
+        match (self.apply(applied_state, index, batch, view.clone()), batch.component(applied_state)) {
+            (Err(Halt::NeedsVerdict { .. }), Some(module)) => {
+                self.plans.clear();
+                let plan = BatchPlan { budget_factor: RETRY_BUDGET_FACTOR, ..BatchPlan::default() };
+                let result = apply::run_stored(
+                    applied_state,
+                    index,
+                    (batch, false),
+                    view,
+                    self.component(module)?,
+                    &plan,
+                );
+                self.accept(index, result)
+            }
+            (result, _) => result,
+        }
     }
 
     /// The plans of the batches that are not applied yet.

@@ -154,7 +154,7 @@ impl Shadow {
     fn run(&mut self, index: Index, batch: &Batch) -> Result<Applied, Halt> {
         let view = self.view();
         let (resident, journal) = match &mut self.executor {
-            Executor::Stored(stored) => return stored.apply_alone(&self.applied, index, batch, view),
+            Executor::Stored(stored) => return stored.apply_retrying(&self.applied, index, batch, view),
             Executor::Resident(resident, journal) => (resident, journal),
         };
         let history = JournalAt { journal, rows: &self.rows };

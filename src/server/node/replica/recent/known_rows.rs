@@ -53,7 +53,7 @@ impl KnownRows {
     ) -> Result<KnownRows, String> {
         let recorder = Arc::new(ReadRecorder::new(index, view));
         let mut run = || -> Result<(), Halt> {
-            for write in stored.apply_alone(before, index, batch, recorder.clone())?.writes {
+            for write in stored.apply_retrying(before, index, batch, recorder.clone())?.writes {
                 recorder.get(write.table, &write.key)?;
             }
             // A replay needs these rows, also if the batch did not.
