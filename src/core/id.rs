@@ -195,6 +195,9 @@ impl ClusterVersion {
     /// From this one on, no instance serves two strangers, and a query can have an access function.
     #[doc(hidden)]
     pub const SEPARATION: ClusterVersion = ClusterVersion(11);
+    /// From this one on, a stored machine can use WasmGC and exceptions, and can end a call by exiting.
+    #[doc(hidden)]
+    pub const PROGRAMS: ClusterVersion = ClusterVersion(11);
     /// The newest one that this build supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::CHECKED_COPIES;
 

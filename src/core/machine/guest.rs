@@ -142,7 +142,8 @@ pub trait Guest: Send {
     /// function of the component, the call state and the calls before it.
     fn instance(&mut self) -> Result<Box<dyn Instance>, Fault>;
 
-    /// Creates an instance whose calls have `budget_factor` times the usual fuel, and a larger stack.
+    /// Creates an instance whose calls have `budget_factor` times the usual fuel, and a larger stack and
+    /// heap.
     fn instance_with(&mut self, budget_factor: u32) -> Result<Box<dyn Instance>, Fault> {
         let mut instance = self.instance()?;
         instance.scale_budget(budget_factor);
@@ -179,7 +180,8 @@ pub trait Instance: Send {
     /// Runs one query, with a budget of its own.
     fn query(&mut self, call_state: CallState, view: QueryView, request: &[u8]) -> (CallState, Ending);
 
-    /// Whether the last call trapped because its stack was full. Another engine may have room for it.
+    /// Whether the last call trapped because its stack or its heap was full. Another engine may have room for
+    /// it.
     fn overflowed(&self) -> bool {
         false
     }

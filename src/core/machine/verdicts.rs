@@ -1,6 +1,6 @@
-//! Exhaustion decisions: how replicas agree on an input that runs out of fuel or stack.
+//! Exhaustion decisions: how replicas agree on an input that runs out of fuel, stack or heap.
 //!
-//! The same input takes a little more of both in another engine, on another processor, or in an instance that
+//! The same input takes a little more of each in another engine, on another processor, or in an instance that
 //! was restored elsewhere. So a replica never decides alone that an input ran out. It stops before the batch,
 //! but continues to read the log. The group's leader tries the batch again with [`RETRY_BUDGET_FACTOR`] times
 //! the budget, and writes to the log whether it completes, before any client has an answer. Every replica

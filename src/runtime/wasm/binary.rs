@@ -2,7 +2,11 @@
 //!
 //! Expects binaries that were validated, or that a language's tools have just built.
 
-use wasm_encoder::Encode;
+use std::borrow::Cow;
+
+use wasm_encoder::{
+    ComponentExportKind, ComponentExportSection, ComponentInstanceSection, ComponentSection, Encode,
+};
 use wasmparser::types::Types;
 use wasmparser::{BinaryReader, BinaryReaderError, Parser, ValidPayload, Validator};
 
@@ -34,6 +38,24 @@ pub fn section(binary: &[u8], id: impl Into<u8>) -> Result<Option<&[u8]>, Binary
 pub fn append(binary: &mut Vec<u8>, id: u8, content: &[u8]) {
     binary.push(id);
     content.encode(binary);
+}
+
+/// Adds an empty export with this name to a component. Compiled code keeps its exports, but no custom
+/// section.
+pub fn with_mark<'a>(component: &'a [u8], mark: &str) -> Cow<'a, [u8]> {
+    let instance = match types(component) {
+        Ok(types) if types.as_ref().component_item_for_export(mark).is_none() => {
+            types.as_ref().component_instance_count()
+        }
+        // The compiler reports an invalid component.
+        _ => return Cow::Borrowed(component),
+    };
+    let mut marked = component.to_vec();
+    let none: [(&str, ComponentExportKind, u32); 0] = [];
+    ComponentInstanceSection::new().export_items(none).append_to_component(&mut marked);
+    let mut exports = ComponentExportSection::new();
+    exports.export(mark, ComponentExportKind::Instance, instance, None).append_to_component(&mut marked);
+    Cow::Owned(marked)
 }
 
 /// Returns the types and index spaces of a binary. Skips the bodies of functions, so it takes little time.

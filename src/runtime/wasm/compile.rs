@@ -27,6 +27,7 @@ use wit_component::ComponentEncoder;
 pub use self::cache::CodeCache;
 pub use self::local::LocalCompiler;
 use super::engine::{self, Codegen};
+use super::{binary, heap};
 use crate::priority;
 
 /// The hidden subcommand that runs the compiler process.
@@ -179,14 +180,17 @@ fn precompile(component: &[u8], codegen: Codegen) -> Result<Vec<u8>, CompileErro
     let compiled = match wasmparser::Parser::is_core_wasm(component) {
         // A part of a component: see `shared`.
         true => engine.precompile_module(component),
-        false => engine.precompile_component(component),
+        false => engine.precompile_component(&heap::marked(component)),
     };
     compiled.map_err(|e| refused(format!("{e:#}")))
 }
 
 fn precompile_draft(component: &[u8]) -> Result<Vec<u8>, CompileError> {
     let engine = engine::draft_compiler().map_err(|e| CompileError::Refused(e.to_string()))?;
-    engine.precompile_component(component).map_err(|e| CompileError::Refused(format!("{e:#}")))
+    let component = binary::with_mark(component, engine::DRAFT_MARK);
+    engine
+        .precompile_component(&heap::marked(&component))
+        .map_err(|e| CompileError::Refused(format!("{e:#}")))
 }
 
 /// Converts a core module into a component, with the metadata that wit-bindgen embedded in it.

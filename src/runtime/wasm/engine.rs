@@ -13,11 +13,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use wasmparser::WasmFeatures;
 use wasmtime::{
-    Config, Enabled, InstanceAllocationStrategy, OptLevel, PoolingAllocationConfig, RegallocAlgorithm,
-    Strategy,
+    Collector, Config, Enabled, InstanceAllocationStrategy, OptLevel, PoolingAllocationConfig,
+    RegallocAlgorithm, Strategy,
 };
 
 use super::epoch::{Ticker, UnderWay};
+use super::heap;
 use super::limits::{self, InstancePermit, Memories};
 use crate::error::Fault;
 use crate::limit::{Limit, Permit};
@@ -35,6 +36,9 @@ pub const PLAIN_STACK_BYTES_MAX: usize = 64 << 20;
 
 /// Calls with a larger budget have at most this many times the usual stack.
 const STACK_FACTOR_MAX: u32 = 8;
+
+/// Calls of draft code have this many times the usual stack: its frames are as large as those of plain code.
+const DRAFT_STACK_FACTOR: u32 = (PLAIN_STACK_BYTES_MAX / STACK_BYTES_MAX) as u32;
 
 /// Stack for the host's part of a call, on threads that are made for one call.
 const HOST_STACK_BYTES: usize = 1 << 20;
@@ -56,7 +60,8 @@ const FEATURES: WasmFeatures = WasmFeatures::FLOATS
     .union(WasmFeatures::EXTENDED_CONST)
     .union(WasmFeatures::TAIL_CALL)
     .union(WasmFeatures::SIMD)
-    .union(WasmFeatures::COMPONENT_MODEL);
+    .union(WasmFeatures::COMPONENT_MODEL)
+    .union(heap::FEATURES);
 
 /// The features that the contract excludes. Each is named, so that it is off even if wasmtime, or its next
 /// release, has it on by default. The engine makes an exception for [`ADAPTER_FEATURES`].
@@ -65,11 +70,7 @@ const FEATURES_OFF: WasmFeatures = WasmFeatures::RELAXED_SIMD
     .union(WasmFeatures::SHARED_EVERYTHING_THREADS)
     .union(WasmFeatures::MEMORY64)
     .union(WasmFeatures::MULTI_MEMORY)
-    .union(WasmFeatures::EXCEPTIONS)
     .union(WasmFeatures::LEGACY_EXCEPTIONS)
-    .union(WasmFeatures::GC)
-    .union(WasmFeatures::GC_TYPES)
-    .union(WasmFeatures::FUNCTION_REFERENCES)
     .union(WasmFeatures::STACK_SWITCHING)
     .union(WasmFeatures::WIDE_ARITHMETIC)
     .union(WasmFeatures::CUSTOM_PAGE_SIZES)
@@ -227,7 +228,15 @@ impl Engine {
     /// An engine for the same code whose calls have `factor` times the usual stack, up to a limit. For inputs
     /// that need it, which are few.
     pub(super) fn with_stack(&self, factor: u32) -> Result<Engine, Fault> {
-        let factor = factor.min(STACK_FACTOR_MAX);
+        self.with_stack_factor(factor.min(STACK_FACTOR_MAX).max(self.shared.stack_factor))
+    }
+
+    /// An engine whose stack has room for [draft code](draft_compiler).
+    pub(super) fn for_draft(&self) -> Result<Engine, Fault> {
+        self.with_stack_factor(DRAFT_STACK_FACTOR)
+    }
+
+    fn with_stack_factor(&self, factor: u32) -> Result<Engine, Fault> {
         if factor == self.shared.stack_factor {
             return Ok(self.clone());
         }
@@ -338,6 +347,11 @@ impl Engine {
         self.shared.ticker.call_begins()
     }
 
+    /// The heap of its calls, as a multiple of the usual one. It grows with their stack.
+    pub(super) fn heap_factor(&self) -> u32 {
+        if self.shared.stack_factor == DRAFT_STACK_FACTOR { 1 } else { self.shared.stack_factor }
+    }
+
     /// The kind of code that the engine runs.
     pub fn codegen(&self) -> Codegen {
         self.shared.codegen
@@ -371,6 +385,9 @@ pub(super) fn compiler(codegen: Codegen) -> Result<wasmtime::Engine, Fault> {
         .map_err(|e| Fault::new(format!("cannot start the compiler: {e:#}")))
 }
 
+/// The export by which compiled code shows that it is draft code.
+pub(super) const DRAFT_MARK: &str = "statehouse:internal/is-draft";
+
 /// Creates a compiler for draft code, which engines of [`Codegen::Optimised`] can load. It compiles in two
 /// thirds of the time, and the code is slower and has larger stack frames. Never for a node of a cluster.
 pub(super) fn draft_compiler() -> Result<wasmtime::Engine, Fault> {
@@ -389,9 +406,6 @@ fn stack_bytes(codegen: Codegen, factor: u32) -> usize {
 }
 
 /// Returns the fingerprint of an engine. It does not depend on `settings`, which do not change the code.
-///
-/// Nor does it depend on the features of adapters. Code that was compiled without them is the same, so nodes
-/// keep what release 0.2.0 has compiled.
 pub fn fingerprint(_settings: &EngineSettings) -> String {
     let text = format!("{}; features {:x}", std::env::consts::ARCH, FEATURES.bits());
     format!("{WASMTIME_VERSION}_{}", &blake3::hash(text.as_bytes()).to_hex()[..16])
@@ -414,9 +428,10 @@ fn config(codegen: Codegen) -> Result<Config, Fault> {
         config.wasm_features(feature, true);
     }
     // wasmtime has switches of its own for these, besides the WebAssembly features.
-    config.shared_memory(false).concurrency_support(false).gc_support(false);
+    config.shared_memory(false).concurrency_support(false).collector(Collector::Null);
     // Fuel for budgets on which all replicas agree; epochs for time limits on what is not replicated.
     config.consume_fuel(true).epoch_interruption(true);
+    config.operator_cost(heap::operator_cost());
     // Without this, the bit pattern of a NaN depends on the processor.
     config.cranelift_nan_canonicalization(true).relaxed_simd_deterministic(true);
     config.strategy(Strategy::Cranelift).cranelift_opt_level(OptLevel::Speed);
@@ -479,6 +494,8 @@ fn pool(settings: &EngineSettings, kept_bytes_max: usize) -> PoolingAllocationCo
     pool.total_core_instances(instances.saturating_mul(limits::CORE_INSTANCES_MAX));
     // No more memories than instances: each takes 4 GiB, and a process has only 128 TiB of address space.
     pool.total_memories(instances).total_tables(instances.saturating_mul(4));
+    // A heap also takes one of the memories.
+    pool.total_gc_heaps(instances);
     pool.max_core_instances_per_component(limits::CORE_INSTANCES_MAX);
     pool.max_memories_per_component(limits::MEMORIES_MAX);
     pool.max_tables_per_component(limits::TABLES_MAX);

@@ -7,12 +7,13 @@
 use wasmtime::Result;
 use wasmtime::component::{Linker, WasmList};
 
+use super::bindings::stored::statehouse::machine::types::Refusal;
 use super::bindings::{
     Level, Pair, WitEventKind, WitLeaseFailure, WitOutcome, WitRequest, WitResponse, WitSendFailure,
     WitStatus,
 };
 use super::limits::{BYTE_FUEL, ITEM_FUEL};
-use super::store_data::{Caller, Data, charge, charge_call};
+use super::store_data::{Caller, Data, Returned, charge, charge_call};
 use crate::id::ClusterVersion;
 use crate::machine::call::{CallError, CallState, LeaseFailure, LogLevel};
 use crate::machine::event::EventKind;
@@ -73,6 +74,7 @@ pub fn link_host(linker: &mut Linker<Data>) -> Result<()> {
 /// Links the imports that only the world `stored` has.
 pub fn link_store(linker: &mut Linker<Data>) -> Result<()> {
     link_access(linker)?;
+    link_process(linker)?;
     let mut store = linker.instance("statehouse:machine/store@0.1.0")?;
     store.func_wrap("get", |caller: Caller, (key,): (WasmList<u8>,)| get(caller, &key))?;
     store.func_wrap("get-many", |caller: Caller, (keys,): (Vec<Vec<u8>>,)| get_many(caller, &keys))?;
@@ -89,6 +91,27 @@ pub fn link_store(linker: &mut Linker<Data>) -> Result<()> {
     store.func_wrap("scan", |caller: Caller, (start, end, limit, backward): Scan| {
         let direction = if backward { Direction::Backward } else { Direction::Forward };
         scan(caller, &start, end.as_deref(), limit, direction)
+    })
+}
+
+fn link_process(linker: &mut Linker<Data>) -> Result<()> {
+    fn exit(mut caller: Caller, bytes: usize, returned: Returned) -> Result<()> {
+        call(&mut caller, bytes, |_| Ok(()))?;
+        caller.data_mut().exit = Some(returned);
+        wasmtime::bail!("the guest has exited")
+    }
+    let mut process = linker.instance("statehouse:machine/process@0.1.0")?;
+    process.func_wrap("answer", |caller: Caller, (answer,): (Vec<u8>,)| {
+        exit(caller, answer.len(), Ok(answer))
+    })?;
+    process.func_wrap("write-error", |mut caller: Caller, (bytes,): (Vec<u8>,)| {
+        charge_call(&mut caller, bytes.len())?;
+        let Data { call_state, wasi, .. } = caller.data_mut();
+        wasi.print_error(call_state.as_mut(), &bytes);
+        Ok(())
+    })?;
+    process.func_wrap("refuse", |caller: Caller, (code, message): (u32, String)| {
+        exit(caller, message.len(), Err(Refusal { code, message }))
     })
 }
 

@@ -12,13 +12,14 @@ use wasmtime::{Store, Trap, UpdateDeadline};
 
 use super::bindings::{resident, stored};
 use super::engine::{EPOCH_MS, Engine, EngineSettings};
+use super::heap;
 use super::limits::{
     HANDLES_MAX, HOSTCALL_BYTES_MAX, INPUT_FUEL, INSTANTIATION_FUEL_MAX, InstancePermit, Limiter, QUERY_FUEL,
     QUERY_TIME,
 };
 use super::module::{Exports, LoadedComponent};
 use super::parts::continue_query;
-use super::store_data::Data;
+use super::store_data::{Data, Returned};
 use super::wasi::{RandomScope, Wasi};
 use crate::error::Fault;
 use crate::limit::Permit;
@@ -116,12 +117,11 @@ impl WasmGuest {
             Some((live, _)) => live,
             None => self.make()?,
         };
-        Ok(self.instance_of(live, 1))
+        Ok(self.instance_of(self.module.clone(), live, 1))
     }
 
-    fn instance_of(&self, live: Live, factor: u32) -> WasmInstance {
-        let (module, seed, settings) = (self.module.clone(), self.seed, self.settings);
-        WasmInstance { live, module, seed, settings, factor, fuel_override: None }
+    fn instance_of(&self, module: LoadedComponent, live: Live, factor: u32) -> WasmInstance {
+        WasmInstance { live, module, seed: self.seed, settings: self.settings, factor, fuel_override: None }
     }
 
     fn make(&self) -> Result<Live, Fault> {
@@ -140,7 +140,7 @@ impl Guest for WasmGuest {
         }
         let module = self.module.with_stack(budget_factor)?;
         let live = Live::make(&module, self.seed, self.settings.memory_bytes_max)?;
-        Ok(Box::new(self.instance_of(live, budget_factor)))
+        Ok(Box::new(self.instance_of(module, live, budget_factor)))
     }
 
     fn retire(&mut self, instance: Box<dyn Instance>) {
@@ -169,7 +169,7 @@ impl Guest for WasmGuest {
 /// One instance of a machine's component.
 pub struct WasmInstance {
     live: Live,
-    /// For the instance in which the second part of a query runs.
+    /// For the second part of a query, and for the call after one that has spent `live`.
     module: LoadedComponent,
     seed: [u8; 32],
     settings: GuestSettings,
@@ -193,6 +193,14 @@ impl WasmInstance {
     /// never for a node: all replicas must use the same.
     pub fn set_input_fuel(&mut self, fuel: u64) {
         self.fuel_override = Some(fuel);
+    }
+
+    /// Replaces an instance that has served its only call.
+    fn renew(&mut self) -> Result<(), Fault> {
+        if matches!(self.live.exports, Exported::Spent) {
+            self.live = Live::make(&self.module, self.seed, self.settings.memory_bytes_max)?;
+        }
+        Ok(())
     }
 
     /// Calls `save` or `restore`, within its time limit.
@@ -245,6 +253,9 @@ pub fn peek_fuel_used() -> u64 {
 
 impl Instance for WasmInstance {
     fn apply(&mut self, call_state: CallState, context: Context, input: &Input) -> (CallState, Ending) {
+        if let Err(fault) = self.renew() {
+            return (call_state, Ending::Fault(fault));
+        }
         let fuel = self.fuel_override.or(call_state.input_fuel()).unwrap_or(self.settings.input_fuel);
         let budget = Budget { fuel: fuel.saturating_mul(self.factor.into()), epoch_ticks: NO_DEADLINE };
         let (call_state, mut ending) = self.live.apply(call_state, context, input, budget);
@@ -261,6 +272,9 @@ impl Instance for WasmInstance {
     }
 
     fn query(&mut self, call_state: CallState, view: QueryView, request: &[u8]) -> (CallState, Ending) {
+        if let Err(fault) = self.renew() {
+            return (call_state, Ending::Fault(fault));
+        }
         let first = self.live.query(call_state, view, request, self.settings.query);
         continue_query(first, request, |call_state| {
             match Live::make(&self.module, self.seed, self.settings.memory_bytes_max) {
@@ -297,8 +311,9 @@ pub(super) struct Live {
     store: Store<Data>,
     exports: Exported,
     fuel_used: u64,
-    /// Whether the last call trapped because its stack was full.
+    /// Whether the last call trapped because its stack or its heap was full.
     overflowed: bool,
+    has_heap: bool,
 }
 
 /// The exports of an instance, or the reason why it cannot be called.
@@ -309,10 +324,9 @@ enum Exported {
     Broken(String),
     /// A call trapped, exceeded its budget or ended with a fault.
     Dead,
+    /// A call has exited, or has left its garbage on the heap.
+    Spent,
 }
-
-/// The result of a call into `behavior`.
-type Returned = Result<Vec<u8>, wit::Refusal>;
 
 impl Live {
     /// Creates an instance of a module that was accepted.
@@ -327,7 +341,13 @@ impl Live {
         memory_bytes_max: usize,
         fuel: u64,
     ) -> Result<Live, Fault> {
-        let limiter = Limiter::new(memory_bytes_max);
+        let has_heap = module.has_heap();
+        let limiter = if has_heap {
+            let factor = module.engine().heap_factor() as usize;
+            Limiter::trapping(memory_bytes_max.min(heap::MEMORY_BYTES_MAX) * factor)
+        } else {
+            Limiter::new(memory_bytes_max)
+        };
         let data = Data::new(limiter, Wasi::new(seed));
         let mut store = Store::new(module.engine().wasmtime(), data);
         store.limiter(|data| &mut data.limiter);
@@ -355,7 +375,8 @@ impl Live {
                 Ending::Answer(_) | Ending::Refused(_) => Exported::Dead,
             },
         };
-        Ok(Live { engine, store, exports, fuel_used: 0, overflowed: false })
+        let overflowed = store.data().limiter.trapped_at().is_some();
+        Ok(Live { engine, store, exports, fuel_used: 0, overflowed, has_heap })
     }
 
     /// Returns the reason why every call traps, if instantiation trapped.
@@ -393,7 +414,7 @@ impl Live {
             match exports {
                 Exported::Stored(it) => it.statehouse_machine_behavior().call_apply(store, context, input),
                 Exported::Resident(it) => it.statehouse_machine_behavior().call_apply(store, context, input),
-                Exported::Broken(_) | Exported::Dead => Err(never_called()),
+                Exported::Broken(_) | Exported::Dead | Exported::Spent => Err(never_called()),
             }
             .map(ending_of_returned)
         })
@@ -416,7 +437,7 @@ impl Live {
             match exports {
                 Exported::Stored(it) => it.statehouse_machine_behavior().call_query(store, view, request),
                 Exported::Resident(it) => it.statehouse_machine_behavior().call_query(store, view, request),
-                Exported::Broken(_) | Exported::Dead => Err(never_called()),
+                Exported::Broken(_) | Exported::Dead | Exported::Spent => Err(never_called()),
             }
             .map(ending_of_returned)
         });
@@ -436,7 +457,7 @@ impl Live {
     ) -> (CallState, Ending) {
         match &self.exports {
             Exported::Broken(why) => return (call_state, Ending::Trapped(why.clone())),
-            Exported::Dead => {
+            Exported::Dead | Exported::Spent => {
                 return (call_state, Ending::Fault(Fault::new("a dead instance was called again")));
             }
             Exported::Stored(_) | Exported::Resident(_) => {}
@@ -455,17 +476,25 @@ impl Live {
         });
         drop(under_way);
         self.fuel_used = budget.fuel - self.store.get_fuel().unwrap_or(0).min(budget.fuel);
-        self.overflowed =
-            result.as_ref().is_err_and(|error| error.downcast_ref() == Some(&Trap::StackOverflow));
         let data = self.store.data_mut();
+        let trap = result.as_ref().err().and_then(|error| error.downcast_ref());
+        self.overflowed = matches!(trap, Some(Trap::StackOverflow | Trap::AllocationTooLarge))
+            || result.is_err() && data.limiter.trapped_at().is_some();
         call_state = data.call_state.take().expect("only this function takes the call state");
         data.wasi.finish(&mut call_state);
-        let ending = match result {
-            Ok(ending) => ending,
-            Err(error) => ending_of(&error, data),
+        let is_spent = self.has_heap || data.exit.is_some();
+        let ending = match (result, data.exit.take()) {
+            (_, Some(Err(wit::Refusal { code: 0, message }))) => {
+                Ending::Trapped(shortened(format!("{message}\n{}", data.wasi.last_words()).trim_end().into()))
+            }
+            (_, Some(returned)) => ending_of_returned(returned),
+            (Ok(ending), None) => ending,
+            (Err(error), None) => ending_of(&error, data),
         };
         if !matches!(ending, Ending::Answer(_) | Ending::Refused(_)) {
             self.exports = Exported::Dead;
+        } else if is_spent {
+            self.exports = Exported::Spent;
         }
         (call_state, ending)
     }
@@ -547,6 +576,14 @@ fn ending_of(error: &wasmtime::Error, data: &mut Data) -> Ending {
     if let Some(message) = fault_of(error) {
         return Ending::Fault(Fault::new(message));
     }
+    if let Some(limit) = data.limiter.trapped_at() {
+        return Ending::Trapped(shortened(format!(
+            "the call needs more than {limit} bytes of memory, the limit. All objects and exceptions of a \
+             call count, also its garbage: divide the work among several calls, or give the machine more \
+             memory\n{}",
+            demangled(&error.to_string())
+        )));
+    }
     match error.downcast_ref::<Trap>() {
         Some(Trap::OutOfFuel) if !data.position.is_empty() => Ending::Exhausted(shortened(format!(
             "the budget of fuel was used up; the call was last seen{}",
@@ -586,6 +623,9 @@ fn fault_of(error: &wasmtime::Error) -> Option<String> {
         return Some(format!(
             "the maximum number of instances is in use: {error}. Raise `guests.instances_max`"
         ));
+    }
+    if let Some(bug) = error.downcast_ref::<wasmtime::WasmtimeBug>() {
+        return Some(format!("the WebAssembly engine failed: {bug}"));
     }
     let of_system = |cause: &&(dyn std::error::Error + 'static)| {
         cause.is::<std::io::Error>() || cause.is::<rustix::io::Errno>() || cause.is::<wasmtime::OutOfMemory>()

@@ -77,7 +77,7 @@ pub fn description() -> String {
 /// The linear memories of one instance. A composed component has one for each of its parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Memories {
-    /// Their number; at least 1. Each takes a slot of the engine's pool.
+    /// Their number, with the heap; at least 1. Each takes a slot of the engine's pool.
     pub count: usize,
     /// The initial size of the largest.
     pub(crate) initial_bytes_max: usize,
@@ -85,12 +85,13 @@ pub struct Memories {
 
 impl Memories {
     /// The memories of a component's instances. One that imports core modules counts as one large memory.
-    pub(super) fn of(component: &Component) -> Memories {
+    pub(super) fn of(component: &Component, has_heap: bool) -> Memories {
+        let heaps = usize::from(has_heap);
         let Some(required) = component.resources_required() else {
-            return Memories { count: 1, initial_bytes_max: usize::MAX };
+            return Memories { count: 1 + heaps, initial_bytes_max: usize::MAX };
         };
         let pages = required.max_initial_memory_size.unwrap_or(0) as usize;
-        Memories { count: required.num_memories.max(1) as usize, initial_bytes_max: pages << 16 }
+        Memories { count: required.num_memories.max(1) as usize + heaps, initial_bytes_max: pages << 16 }
     }
 }
 
@@ -130,12 +131,31 @@ pub struct Limiter {
     was_full: bool,
     /// The fault if this computer ran out of memory. It becomes the call's ending.
     fault: Option<Fault>,
+    /// Whether a denial of memory traps, so that the guest cannot learn of it.
+    is_trapping: bool,
 }
 
 impl Limiter {
     /// Grants at most `memory_bytes_max` bytes.
     pub fn new(memory_bytes_max: usize) -> Limiter {
-        Limiter { memory_bytes_max, memory_bytes: 0, denied: false, was_full: false, fault: None }
+        Limiter {
+            memory_bytes_max,
+            memory_bytes: 0,
+            denied: false,
+            was_full: false,
+            fault: None,
+            is_trapping: false,
+        }
+    }
+
+    /// The same for an instance with a heap, whose use of memory differs between engines.
+    pub(super) fn trapping(memory_bytes_max: usize) -> Limiter {
+        Limiter { is_trapping: true, ..Limiter::new(memory_bytes_max) }
+    }
+
+    /// The limit, if its denial has trapped since [`begin`](Limiter::begin).
+    pub(super) fn trapped_at(&self) -> Option<usize> {
+        (self.is_trapping && self.denied).then_some(self.memory_bytes_max)
     }
 
     /// Resets the flags for a new call.
@@ -173,12 +193,14 @@ impl ResourceLimiter for Limiter {
         maximum: Option<usize>,
     ) -> wasmtime::Result<bool> {
         let total = (self.memory_bytes - current.min(self.memory_bytes)).saturating_add(desired);
-        if total > self.memory_bytes_max {
+        let is_over_type = maximum.is_some_and(|maximum| desired > maximum);
+        if total > self.memory_bytes_max && !(self.is_trapping && is_over_type) {
             self.denied = true;
             self.was_full = true;
+            wasmtime::ensure!(!self.is_trapping, "the memory is full");
             return Ok(false);
         }
-        if maximum.is_some_and(|maximum| desired > maximum) {
+        if is_over_type {
             self.was_full = true;
             return Ok(false);
         }

@@ -15,7 +15,7 @@
 //!   warm instances for queries; `parts`: the second part of a query with an access function
 //! - `shared`: compiles a component in parts, for development; `prepare`: rewrites components during a build;
 //!   `binary`: the sections that these rewrite
-//! - `memory`: the memory that the process may use
+//! - `memory`: the memory that the process may use; `heap`: the rules for WasmGC and exceptions
 //! - `epoch`: advances wasmtime's epochs, which enforce time limits
 //! - `bindings`: the types of the contract; `host`: its functions; `wasi`: the small deterministic part of
 //!   WASI; `store_data`: the data in an instance's wasmtime store
@@ -35,6 +35,7 @@ pub mod validate;
 mod binary;
 mod bindings;
 mod epoch;
+mod heap;
 mod host;
 mod parts;
 mod shared;

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use wasmtime::component::Linker;
 
 use super::bindings::{resident, stored};
-use super::engine::Engine;
+use super::engine::{DRAFT_MARK, Engine};
 use super::instance::{GuestSettings, Live, WasmGuest};
 use super::limits::{INSTANTIATION_FUEL, Memories};
 use super::query::QueryPool;
 use super::shared::{self, Parts};
 use super::store_data::Data;
-use super::{host, wasi};
+use super::{heap, host, wasi};
 use crate::error::Fault;
 use crate::machine::guest::{Guest, World};
 
@@ -50,6 +50,14 @@ struct ModuleState {
     engine: Engine,
     parts: Parts,
     exports: Exports,
+    has_heap: bool,
+}
+
+impl ModuleState {
+    fn new(engine: Engine, parts: Parts, exports: Exports) -> Arc<ModuleState> {
+        let has_heap = parts.component.get_export_index(None, heap::MARK).is_some();
+        Arc::new(ModuleState { engine, parts, exports, has_heap })
+    }
 }
 
 /// The component with its imports resolved and its exports found.
@@ -75,7 +83,9 @@ impl LoadedComponent {
             LoadError::Stale(format!("the compiled module {} cannot be loaded: {e:#}", artefact.display()))
         })?;
         let exports = link(engine, &parts, world).map_err(|e| LoadError::Rejected(unlinked(&e)))?;
-        Ok(LoadedComponent { shared: Arc::new(ModuleState { engine: engine.clone(), parts, exports }) })
+        let is_draft = parts.component.get_export_index(None, DRAFT_MARK).is_some();
+        let loaded = LoadedComponent { shared: ModuleState::new(engine.clone(), parts, exports) };
+        Ok(if is_draft { loaded.copy_to(engine.for_draft()?)? } else { loaded })
     }
 
     /// Creates one instance and drops it, within the fixed budget of instantiation: at upload, to refuse a
@@ -94,12 +104,15 @@ impl LoadedComponent {
 
     /// The same module in an engine with `factor` times the usual stack.
     pub(super) fn with_stack(&self, factor: u32) -> Result<LoadedComponent, Fault> {
-        let engine = self.engine().with_stack(factor)?;
+        self.copy_to(self.engine().with_stack(factor)?)
+    }
+
+    fn copy_to(&self, engine: Engine) -> Result<LoadedComponent, Fault> {
         let failed =
             |e: wasmtime::Error| Fault::new(format!("cannot load a module with a larger stack: {e:#}"));
         let parts = self.shared.parts.copy_to(engine.wasmtime()).map_err(failed)?;
         let exports = link(&engine, &parts, self.world()).map_err(failed)?;
-        Ok(LoadedComponent { shared: Arc::new(ModuleState { engine, parts, exports }) })
+        Ok(LoadedComponent { shared: ModuleState::new(engine, parts, exports) })
     }
 
     /// Returns the component for one machine. `seed` is the machine's own, the same on every replica; the
@@ -135,10 +148,12 @@ impl LoadedComponent {
     /// The linear memories of each of its instances.
     #[doc(hidden)]
     pub fn memories(&self) -> Memories {
-        Memories::of(match self.exports() {
-            Exports::Stored(pre) => pre.instance_pre().component(),
-            Exports::Resident(pre) => pre.instance_pre().component(),
-        })
+        Memories::of(&self.shared.parts.component, self.has_heap())
+    }
+
+    /// Whether it has a heap for WasmGC or exceptions.
+    pub(super) fn has_heap(&self) -> bool {
+        self.shared.has_heap
     }
 
     /// The engine that runs it.

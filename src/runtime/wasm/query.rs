@@ -260,7 +260,7 @@ impl QueryPool {
     /// Names the limit on memory, if that has caused a trap.
     fn explained(&self, ending: Ending, live: &Live) -> Ending {
         match ending {
-            Ending::Trapped(why) if live.was_denied_memory() => {
+            Ending::Trapped(why) if live.was_denied_memory() && !self.module.has_heap() => {
                 let max = self.memory_bytes_max;
                 Ending::Trapped(format!(
                     "the guest asked for more memory than the {max} bytes that its machine may have: {why}"

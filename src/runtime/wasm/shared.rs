@@ -23,6 +23,7 @@ use wasmtime::{Module, Result, bail};
 
 use super::binary::{self, HEADER_BYTES};
 use super::compile::CompileError;
+use super::heap;
 
 /// A module with less code compiles in a few hundredths of a second, and stays in its component.
 const CODE_BYTES_MIN: usize = 32 << 10;
@@ -79,10 +80,10 @@ fn split(component: &[u8]) -> Result<(Vec<u8>, Vec<&[u8]>)> {
 }
 
 /// Whether a module is large and likely to be the same in the next build. A module with a memory has the
-/// program's data, which changes.
+/// program's data, which changes. One with a heap must stay, so that its component is marked.
 fn is_shared(module: &[u8]) -> Result<bool> {
     let is_large = binary::section(module, SectionId::Code)?.is_some_and(|code| code.len() >= CODE_BYTES_MIN);
-    Ok(is_large && binary::section(module, SectionId::Memory)?.is_none())
+    Ok(is_large && binary::section(module, SectionId::Memory)?.is_none() && !heap::is_needed(module))
 }
 
 fn import_name(number: usize) -> String {

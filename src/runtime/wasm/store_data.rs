@@ -3,10 +3,14 @@
 
 use wasmtime::{Result, Trap, bail};
 
+use super::bindings::stored::statehouse::machine::types::Refusal;
 use super::limits::{BYTE_FUEL, CALL_FUEL, Limiter};
 use super::wasi::Wasi;
 use crate::error::Fault;
 use crate::machine::call::{CallError, CallState};
+
+/// The result of a call into `behavior`.
+pub type Returned = Result<Vec<u8>, Refusal>;
 
 /// The data of an instance's store.
 pub struct Data {
@@ -24,6 +28,8 @@ pub struct Data {
     pub epochs_left: u64,
     /// Whether any call of this instance has asked for its user.
     pub knows_user: bool,
+    /// The result with which the guest has ended the call through the interface `process`.
+    pub exit: Option<Returned>,
 }
 
 impl Data {
@@ -37,6 +43,7 @@ impl Data {
             position: String::new(),
             epochs_left: 0,
             knows_user: false,
+            exit: None,
         }
     }
 

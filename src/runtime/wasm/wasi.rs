@@ -175,6 +175,11 @@ impl Wasi {
         Ok(())
     }
 
+    /// Writes to standard error.
+    pub fn print_error(&mut self, call_state: Option<&mut CallState>, bytes: &[u8]) {
+        self.print(call_state, Stream::Stderr, bytes);
+    }
+
     fn print(&mut self, mut call_state: Option<&mut CallState>, stream: Stream, bytes: &[u8]) {
         if stream == Stream::Stderr {
             self.note_error(bytes);

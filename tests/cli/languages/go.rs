@@ -41,6 +41,11 @@ fn a_typed_machine_starts_from_saved_memory_and_takes_popular_types() {
     let (bytes, computed) = (std::fs::read(&component).expect("a component"), b"MADE BY AN INITIALIZER");
     assert!(bytes.windows(computed.len()).any(|part| part == computed), "the memory was not saved");
     plays_its_scenario(&project, &component);
+    let mut draft = crate::harness::process::program();
+    assert_eq!(
+        run_with(draft.args(["module", "run", "--draft", &component]), b"call is-word abc").ok().trim(),
+        "true"
+    );
 }
 
 #[test]

@@ -90,8 +90,8 @@ pub struct Develop {
     /// Run neither the scenario nor the determinism check
     #[arg(long)]
     no_checks: bool,
-    /// Compile Go to optimised machine code, as a cluster does: slower to upgrade, but a recursion can go
-    /// deeper
+    /// Compile Go to optimised machine code, as a cluster does: slower to upgrade, but with a cluster's
+    /// speed and limit on recursion
     #[arg(long)]
     optimize: bool,
     /// Address for clients

@@ -21,8 +21,7 @@ impl LocalCompiler {
         LocalCompiler { compiler, cache, is_draft: false }
     }
 
-    /// Sets whether [`compile_quickly`](Self::compile_quickly) makes draft code instead of optimised code. A
-    /// recursion in draft code overflows the stack sooner.
+    /// Sets whether [`compile_quickly`](Self::compile_quickly) makes draft code instead of optimised code.
     pub fn with_draft(self, is_draft: bool) -> LocalCompiler {
         LocalCompiler { is_draft, ..self }
     }

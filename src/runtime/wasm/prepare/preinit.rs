@@ -22,6 +22,7 @@ use wasmtime::component::types::ComponentItem;
 use wasmtime::component::{InstancePre, Linker, WasmList};
 
 use self::files::FileTable;
+use crate::error::Fault;
 use crate::wasm::bindings::stored;
 use crate::wasm::compile::CompileError;
 use crate::wasm::engine::{Engine, EngineSettings};
@@ -69,7 +70,8 @@ pub enum PreinitError {
 #[error("the initialization calls {0}")]
 struct Unimplemented(String);
 
-/// Initializes `base`. `compile` must return optimised code from this program's compiler, whole or in parts.
+/// Initializes `base`. `compile` must return optimised or draft code from this program's compiler, whole or
+/// in parts.
 pub fn preinitialize(
     base: &[u8],
     initialization: &Initialization,
@@ -78,13 +80,14 @@ pub fn preinitialize(
     let unsupported = |e: wasmtime::Error| PreinitError::Unsupported(format!("{e:#}"));
     let artefact = compile(&image::with_reader(base, initialization.resets).map_err(unsupported)?)?;
     let settings = EngineSettings { instances_max: 16, query_instances_max: 0, ..EngineSettings::default() };
-    let engine = Engine::new(settings).map_err(|fault| PreinitError::Unsupported(fault.to_string()))?;
+    let failed = |fault: Fault| PreinitError::Unsupported(fault.to_string());
+    let engine = Engine::new(settings).and_then(|engine| engine.for_draft()).map_err(failed)?;
     // SAFETY: the bytes are the output of this program's compiler.
     let parts = unsafe { Parts::load(engine.wasmtime(), &artefact) }.map_err(unsupported)?;
     let files = Arc::new(Mutex::new(FileTable::new(initialization.mounts.clone())));
     let pre = link(&engine, &parts, &files).map_err(unsupported)?;
     let may_restart = initialization.resets.contains(&START);
-    let ending = match run(&engine, &pre, initialization) {
+    let ending = match engine.on_its_stack(|| run(&engine, &pre, initialization)).map_err(failed)? {
         Ok(Ok(memory)) => return image::with_memory(base, &memory, may_restart).map_err(unsupported),
         Ok(Err(refusal)) => refusal,
         Err(trap) => match trap.downcast_ref::<Unimplemented>() {

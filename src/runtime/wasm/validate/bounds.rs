@@ -25,7 +25,7 @@ pub struct Bounds {
     pub functions_max: u64,
     /// Bytes of one function's body. The time to compile it grows faster than its size.
     pub function_bytes_max: u64,
-    /// Core types, imports, exports and globals, each.
+    /// Core types, imports, exports, globals and tags, each.
     pub items_max: u64,
     /// Element and data segments, each.
     pub segments_max: u64,
@@ -82,6 +82,7 @@ const FUNCTIONS: Counted = counted("functions", SMALLER);
 const TYPES: Counted = counted("core types", SMALLER);
 const IMPORTS: Counted = counted("core imports", SMALLER);
 const EXPORTS: Counted = counted("core exports", SMALLER);
+const TAGS: Counted = counted("tags of exceptions", SMALLER);
 const GLOBALS: Counted = counted("globals", SMALLER);
 const ELEMENTS: Counted = counted("element segments", SMALLER);
 const SEGMENTS: Counted = counted(
@@ -194,7 +195,10 @@ fn check_payload(
 fn check_core(payload: &Payload, counts: &mut Counts, limits: &Limits) -> Result<(), Rejected> {
     let bounds = &limits.bounds;
     match payload {
-        Payload::TypeSection(section) => counts.add(TYPES, section.count(), bounds.items_max),
+        Payload::TypeSection(section) => section.clone().into_iter().try_for_each(|group| {
+            counts.add(TYPES, group.map_err(unreadable)?.types().len().max(1) as u32, bounds.items_max)
+        }),
+        Payload::TagSection(section) => counts.add(TAGS, section.count(), bounds.items_max),
         Payload::ImportSection(section) => {
             counts.add(IMPORTS, section.count(), bounds.items_max)?;
             for import in section.clone().into_imports() {

@@ -5,7 +5,8 @@
 use wasmparser::Validator;
 
 use super::Rejected;
-use crate::wasm::engine;
+use crate::machine::guest::World;
+use crate::wasm::{engine, heap};
 
 /// Returns a refusal for each excluded feature that a module needs. Empty if the module is not valid even
 /// with all features.
@@ -21,6 +22,26 @@ pub fn refused(module: &[u8]) -> Vec<Rejected> {
         Some(refusal(&shown(name), why.to_string()))
     });
     needed.collect()
+}
+
+/// Checks the use of WasmGC and exceptions in a valid component.
+pub fn check_heap(component: &[u8], world: World) -> Result<(), Rejected> {
+    if world == World::Resident && heap::uses_features(component) {
+        return Err(Rejected::Feature {
+            name: "gc or exceptions".into(),
+            found: "the machine is resident".into(),
+            advice: "their objects are on a heap that is never collected, because no fuel would bound that \
+                     time, and a resident machine's one instance would fill it; use the world `stored`, or \
+                     build without them (clang: no -fwasm-exceptions)",
+        });
+    }
+    let value = if heap::is_needed(component) { heap::most_catch_clauses(component) } else { 0 };
+    if value > heap::CATCH_CLAUSES_MAX {
+        let (unit, advice) =
+            ("catch clauses in one `try_table`", "nest several, or catch one tag that carries the type");
+        return Err(Rejected::OverBound { what: unit, value, max: heap::CATCH_CLAUSES_MAX, advice });
+    }
+    Ok(())
 }
 
 /// Creates the refusal of a feature. `found` describes its use in the module.
@@ -48,12 +69,9 @@ fn advice(name: &str) -> &'static str {
              others may have one in each"
         }
         "memory64" | "cm64" => "build for wasm32, which has room for all the memory that a machine may have",
-        "exceptions" | "legacy-exceptions" => {
-            "build without them (clang: no -fwasm-exceptions; rustc: panic = \"abort\")"
-        }
-        "gc" | "gc-types" | "function-references" => {
-            "a language that needs the garbage collector of its host cannot be a machine yet: use one that \
-             brings its own"
+        "legacy-exceptions" => {
+            "build with the standard form of exceptions (clang: -mllvm -wasm-use-legacy-eh=false; Kotlin: \
+             -Xwasm-use-new-exception-proposal), or translate them (wasm-opt --translate-to-exnref)"
         }
         name if name.starts_with("cm-") => {
             "build with bindings that do without it: a plain wit-bindgen for the world, with nothing async"

@@ -63,9 +63,16 @@ pub struct Inspected<'a> {
 }
 
 impl Inspected<'_> {
-    /// The first version of a cluster whose nodes all provide its imports.
+    /// The first version of a cluster whose nodes all provide its imports and features.
     pub fn needed_version(&self) -> ClusterVersion {
-        self.newest_import().map_or(ClusterVersion::FIRST, |import| import.since)
+        let of_imports = self.newest_import().map_or(ClusterVersion::FIRST, |import| import.since);
+        if self.is_program_or_has_heap() { of_imports.max(ClusterVersion::PROGRAMS) } else { of_imports }
+    }
+
+    /// Whether it imports `process`, or uses WasmGC or exceptions.
+    #[doc(hidden)]
+    pub fn is_program_or_has_heap(&self) -> bool {
+        has_import(&self.imports, "process") || super::heap::uses_features(&self.component)
     }
 
     /// The optional import that needs the highest cluster version, if the module has any.

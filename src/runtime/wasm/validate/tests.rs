@@ -228,9 +228,6 @@ fn features_that_the_contract_leaves_out_are_refused_by_name() {
     for (items, word) in [
         ("(memory (export \"second\") 1)", "multi"),
         ("(table i64 1 funcref)", "64"),
-        ("(global externref (ref.null extern))", "gc"),
-        ("(tag)", "exceptions"),
-        ("(type (struct))", "gc"),
         ("(func (param f32x4) unreachable)", ""),
         (
             "(func (result v128)

@@ -15,6 +15,9 @@ const CONTRACT: &str = include_str!("../../embedded/machine.wit");
 /// The prefix of the contract's names.
 const PACKAGE: &str = "statehouse:machine/";
 
+/// The prefix of the exports that the compiler adds.
+const RESERVED: &str = "statehouse:internal/";
+
 /// The result of comparing a component with the contract.
 pub struct Comparison {
     pub world: World,
@@ -39,7 +42,13 @@ pub fn compare(component: &[u8]) -> Result<Comparison, Rejected> {
         Ok(types) => {
             let ty = world_type(&contract, world)?;
             let expected = Expected { world, types: contract.as_ref(), ty, shared_libraries };
-            expected.all(&imports, &exports, types.as_ref())
+            let mut rejected = expected.all(&imports, &exports, types.as_ref());
+            let reserved = exports.iter().filter(|name| name.starts_with(RESERVED));
+            rejected.extend(
+                reserved.map(|name| Rejected::Invalid(format!("the export {name} is reserved: rename it"))),
+            );
+            rejected.extend(features::check_heap(component, world).err());
+            rejected
         }
         // An invalid component has no types to compare.
         Err(why) => match features::refused(component) {
@@ -94,7 +103,7 @@ fn broken(error: &dyn std::fmt::Display) -> Rejected {
 
 /// The component type of a world with its optional imports: an export of an export of the encoded contract.
 fn world_type(contract: &Types, world: World) -> Result<&ComponentType, Rejected> {
-    let name = world.extended_name();
+    let name = if world == World::Stored { "stored-program" } else { world.extended_name() };
     let missing = || broken(&format!("no world {name}"));
     let types = contract.as_ref();
     let component = |item: &ComponentItem| match item.ty {

@@ -77,6 +77,8 @@ pub struct StoredModule {
     pub world: World,
     /// Its optional import that needs the highest cluster version.
     pub newest_import: Option<&'static wasm::OptionalImport>,
+    /// Whether it needs `ClusterVersion::PROGRAMS`.
+    pub is_program_or_has_heap: bool,
     /// Whether its instances have several memories, which needs `ClusterVersion::COMPOSITION`.
     pub is_composed: bool,
     /// Keeps its files from being removed before the catalog has the module.
@@ -288,6 +290,7 @@ impl ModuleCache {
             wasm::inspect(&bytes, &limits, &self.compiler).map_err(|why| Error::Invalid(why.to_string()))?;
         let (digest, world) = (Digest::of(&inspected.component), inspected.world);
         let newest_import = inspected.newest_import();
+        let is_program_or_has_heap = inspected.is_program_or_has_heap();
         let _used = self.begin_use(digest, None);
         let is_new = !self.files.contains(digest);
         self.put(digest, &inspected.component)?;
@@ -306,7 +309,15 @@ impl ModuleCache {
             }
         }
         let bytes = inspected.component.len() as u64;
-        Ok(StoredModule { digest, bytes, world, newest_import, is_composed: tried?, _used })
+        Ok(StoredModule {
+            digest,
+            bytes,
+            world,
+            newest_import,
+            is_program_or_has_heap,
+            is_composed: tried?,
+            _used,
+        })
     }
 
     /// Loads a module, and compiles it first if needed. Blocks, but a compiled module does not wait for the

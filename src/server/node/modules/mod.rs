@@ -99,6 +99,10 @@ impl Modules {
         let (modules, label, urgency) = (self.clone(), push.label, self.urgency());
         let store = move || modules.module_cache.store(push.digest, push.bytes, urgency);
         let stored = background::blocking("storing a module", store).await??;
+        if stored.is_program_or_has_heap {
+            let subject = "WASI programs, and modules with WasmGC or exceptions";
+            self.catalog.check_version(ClusterVersion::PROGRAMS, subject).await?;
+        }
         if let Some(import) = stored.newest_import {
             let message = format!("modules that import `{}`", import.name);
             self.catalog.check_version(import.since, &message).await?;

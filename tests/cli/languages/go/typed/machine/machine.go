@@ -2,6 +2,7 @@
 package machine
 
 import (
+	"regexp"
 	"runtime"
 	"strconv"
 	"strings"
@@ -21,6 +22,7 @@ type Offer struct {
 
 var (
 	computed = strings.ToUpper("made by an initializer")
+	word     = regexp.MustCompile(`^[a-z]{1,64}$`) // Its simplification recurses once for each repetition.
 	offers   = guest.NewTable[uuid.UUID, Offer]("offers")
 	byPrice  = guest.Index(offers, func(o *Offer) *decimal.Decimal { return &o.Price }).Unique()
 	texts    = guest.NewTable[int, []string]("texts")
@@ -34,6 +36,9 @@ func init() {
 	guest.Query("cheapest()", func(view *guest.View) map[string]Offer {
 		id, offer, _ := byPrice.First(view)
 		return map[string]Offer{id.String(): offer}
+	}, "")
+	guest.Query("is-word(text)", func(_ *guest.View, text string) bool {
+		return word.MatchString(text) && regexp.MustCompile(`^[a-z]{1,255}$`).MatchString(text)
 	}, "")
 	guest.Command("draw()", func(ctx *guest.Context) uint32 {
 		drawn.Set(ctx, uuid.New(), true)
