@@ -43,7 +43,7 @@ macro_rules! runtime {
 
 const RUNTIME: &[(&str, &str)] = runtime! {
     "__init__" "archive" "bindings" "build" "builtin" "contents" "determinism" "errors" "files" "importer"
-    "layout" "scan" "standard_library" "unsupported"
+    "layout" "scan" "standard_library" "strftime" "unsupported"
 };
 
 /// The messages of `statehouse_runtime`.
@@ -224,6 +224,12 @@ impl Tools<'_> {
         let done = command.output().with_context(|| format!("cannot run {}", tool.display()))?;
         if !done.status.success() {
             let printed = String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned();
+            if printed.contains("fuel allocated for hostcalls has been exhausted") {
+                bail!(
+                    "the machine and its packages fill more than 128 MiB of memory at import, the most that \
+                     componentize-py can save: import fewer or smaller packages"
+                );
+            }
             bail!("`componentize-py` failed ({}):\n{}", done.status, printed.trim_end());
         }
         Ok(())

@@ -19,6 +19,7 @@ from typing import Any
 
 from . import builtin, errors, files, layout
 from .importer import around_imports, importing
+from .strftime import like_linux
 
 # Modules of the standard library whose results do not depend on the clock or random numbers that they take.
 _HARMLESS = ("logging/", "gzip.py", "queue.py", "tarfile.py", "tempfile.py", "threading.py", "zipfile/")
@@ -95,7 +96,7 @@ def _guard_time() -> None:
             guards[name] = _guard(getattr(time, name), _constant(getattr(time, name)()))
     for name in ("asctime", "ctime", "gmtime", "localtime"):
         guards[name] = _guard(getattr(time, name), _constant(getattr(time, name)()), given=0)
-    strftime, built = time.strftime, time.localtime()
+    strftime, built = like_linux(time.strftime), time.localtime()
     guards["strftime"] = _guard(strftime, lambda pattern: strftime(pattern, built), given=1)
     vars(time).update({name: builtin.replacing(getattr(time, name), guard) for name, guard in guards.items()})
 

@@ -27,6 +27,8 @@ def describe(error: BaseException, *, building: bool, place: str | None = None) 
     for each in _chain(error):
         if explanation := _explain(each, building):
             place = _place(each) or _place(error) or place
+            if isinstance(each, ModuleNotFoundError) and (importer := _place_in_package(each)):
+                explanation += f" ({importer} imports it)"
             return _fit(f"{place}: {explanation}" if place else explanation)
     trace = _traceback(error)
     if building and (place := _place(error) or place):
@@ -110,6 +112,13 @@ def _place(error: BaseException) -> str | None:
     lines = [(frame.f_code.co_filename, line) for frame, line in traceback.walk_tb(error.__traceback__)]
     own = [(path, line) for path, line in lines if layout.is_project(path) and not is_library(path)]
     return f"{layout.shown(own[-1][0])}:{own[-1][1]}" if own else None
+
+
+def _place_in_package(error: BaseException) -> str | None:
+    """Returns the innermost line of a package that led to the exception."""
+    lines = [(frame.f_code.co_filename, line) for frame, line in traceback.walk_tb(error.__traceback__)]
+    found = [f"{layout.shown(path)}:{line}" for path, line in lines if layout.is_package(path)]
+    return found[-1] if found else None
 
 
 def is_library(path: str) -> bool:

@@ -1,5 +1,6 @@
 // Joins a machine's modules and packages into one file, with esbuild.
 
+import { existsSync } from "node:fs";
 import { createRequire } from "node:module";
 import { join, resolve } from "node:path";
 
@@ -85,7 +86,9 @@ async function bundled(project, entry, more = {}) {
     const { outputFiles, metafile } = await esbuild.build(options);
     const text = (/** @type {string} */ end) =>
       outputFiles.find(({ path }) => path.endsWith(end))?.text ?? "";
-    return { code: text(".js"), sourceMap: text(".js.map"), files: Object.keys(metafile.inputs) };
+    // The inputs also list modules without a file, such as those that a package's `browser` field leaves out.
+    const files = Object.keys(metafile.inputs).filter((input) => existsSync(input));
+    return { code: text(".js"), sourceMap: text(".js.map"), files };
   } catch (error) {
     /** @type {Message[]} */
     const errors = Reflect.get(Object(error), "errors");

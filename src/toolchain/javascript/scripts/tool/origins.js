@@ -22,6 +22,8 @@ export function locator(sourceMap) {
     const entry = map.findEntry(line - 1, column);
     if (!("originalSource" in entry) || entry.generatedLine !== line - 1) return undefined;
     const source = entry.originalSource;
+    // A segment may mark code that has no source.
+    if (typeof source !== "string") return undefined;
     const file = files.get(source) ?? relative(".", resolve(FOLDER, source));
     files.set(source, file);
     return { file, line: entry.originalLine + 1 };

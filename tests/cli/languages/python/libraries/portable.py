@@ -24,6 +24,13 @@ def check(function):
     return function
 
 
+@check
+def strftime():
+    moment = datetime(2026, 3, 7, 15, 4, 5, tzinfo=timezone.utc)
+    patterns = ["x %l:%M", "%P %^b %#p", "100%", "%-d %_m %e %k %10A %3Y", "%c %F %r %z %Z", "%q é%%", "%Ey %Od %j %V"]
+    return [moment.strftime(pattern) for pattern in patterns]
+
+
 def late(name):
     """Imports a module in a way that the build cannot see."""
     return importlib.import_module(name)
