@@ -94,7 +94,7 @@ build-tests: prepare
 
 PROJECT_SUITES := $(addprefix test-projects-,rust go python js ts c zig)
 SUITES := check-libraries lint doc check-macos test $(PROJECT_SUITES) $(RELEASES:%=test-upgrade-%) $(addprefix test-,auction \
-	system typed sqlite rust go python javascript other-guests s3 disks console deploy libraries bindings peers \
+	system typed sqlite rust go python javascript other-guests programs compilers packages s3 disks console deploy libraries bindings peers \
 	applications guides java public web simulation clients kubernetes races interpreter crate install package)
 
 .PHONY: test-all
@@ -164,6 +164,22 @@ test-javascript: prepare ## the part for JavaScript and TypeScript, and a check 
 test-other-guests: prepare ## the rest: Zig, C++, and tests with several languages
 	tests/guests/install
 	. tests/guests/go-env.sh && $(GUEST_TESTS) $(addprefix --skip ,$(OF_RUST) $(OF_GO) $(OF_PYTHON) $(OF_JAVASCRIPT))
+
+.PHONY: test-programs
+test-programs: prepare ## test the protocol of WASI programs, and a committed module of Kotlin on three nodes
+	guests/runner/build --check
+	$(TESTED_BUILD)
+	$(WITH_TESTED) tests/programs/run $(TESTED) test_protocol test_cluster
+
+.PHONY: test-compilers
+test-compilers: prepare ## build the templates of WASI programs, and run the conformance test in seven languages
+	$(TESTED_BUILD)
+	$(WITH_TESTED) tests/programs/run $(TESTED) test_compilers
+
+.PHONY: test-packages
+test-packages: prepare ## compare 40 popular packages each of JavaScript, Python and Go with their native results
+	$(TESTED_BUILD)
+	$(WITH_TESTED) tests/programs/run $(TESTED) test_packages
 
 .PHONY: test-projects
 test-projects: $(PROJECT_SUITES) ## build and run the projects and generated clients of releases
@@ -387,11 +403,13 @@ bindings: ## regenerate the C and Go bindings in guests/templates from wit/machi
 
 # The engine for JavaScript uses the bindings, and the program that writes the reference contains the components.
 .PHONY: generated
-generated: prepare bindings ## renew the bindings, the committed components and engine, and docs/reference.md
+generated: prepare bindings ## renew the bindings, the committed components, engine and runner, and docs/reference.md
 	tests/guests/install rust c
 	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" guests/build.sh
 	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/guests" guests/build.sh sqlite
 	guests/quickjs/build
+	guests/runner/build
+	UPDATE=1 $(CARGO_TEST) --package statehouse-internal-toolchain the_committed_modules
 	UPDATE=1 $(CARGO_TEST) --test cli reference::
 
 .PHONY: clean

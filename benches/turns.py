@@ -46,11 +46,11 @@ class Connection:
     def __init__(self, streams: tuple[asyncio.StreamReader, asyncio.StreamWriter], token: str) -> None:
         (self.reader, self.writer), self.token = streams, token
 
-    async def post(self, path: str, body: object) -> int:
+    async def post(self, path: str, body: object, machine: str = "chores") -> int:
         """Returns the status. Reads the response's body, unless that is a stream."""
         text = body if isinstance(body, str) else json.dumps(body)
         headers = f"host: localhost\r\nauthorization: Bearer {self.token}\r\ncontent-length: {len(text)}"
-        self.writer.write(f"POST /v1/machines/chores/{path} HTTP/1.1\r\n{headers}\r\n\r\n{text}".encode())
+        self.writer.write(f"POST /v1/machines/{machine}/{path} HTTP/1.1\r\n{headers}\r\n\r\n{text}".encode())
         head = (await self.reader.readuntil(b"\r\n\r\n")).split()
         if b"content-length:" in head:
             await self.reader.readexactly(int(head[head.index(b"content-length:") + 1]))

@@ -219,7 +219,7 @@ export function cancel(timer) {
  * @param {Uint8Array} payload
  * @param {LocalCall | undefined} invocation
  */
-function enqueue(subject, name, payload, invocation) {
+export function enqueue(subject, name, payload, invocation) {
   const messages = messagesOf(writing(subject));
   t.string.encode(name, subject === "send" ? "machine" : "destination");
   const reply = invocation === undefined ? undefined : encode(`${subject}: reply`, invocation, "task");

@@ -116,7 +116,7 @@ fn embed(core: &mut Vec<u8>, source: &str, world: &str) -> anyhow::Result<()> {
 }
 
 /// Removes the sections that only debuggers read. They can be larger than the code.
-fn without_debug_information(core: &[u8]) -> anyhow::Result<Vec<u8>> {
+pub(crate) fn without_debug_information(core: &[u8]) -> anyhow::Result<Vec<u8>> {
     const PREAMBLE_BYTES: usize = 8;
     let mut kept = core.get(..PREAMBLE_BYTES).unwrap_or(core).to_vec();
     let mut begun = PREAMBLE_BYTES;

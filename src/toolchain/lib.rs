@@ -9,6 +9,7 @@
 //! - `generate`: the files of typed projects, and generated clients
 //! - `project_build`: the steps of a build; `tools`: finds and runs the tools
 //! - `rust`, `go`, `javascript`, `python`, `c`, `other`: each language's build, with its scripts
+//! - `program`: makes a typed machine of a WASI program
 //! - `component`: turns a core module into a component; `origin`: finds where the project uses an import
 //! - `import_time`: finds code that takes the time or random numbers before the first input
 //! - `project_interface`, `project_tables`: read a project's interface and tables, or ask its component
@@ -28,6 +29,7 @@ mod javascript;
 mod library;
 mod origin;
 mod other;
+mod program;
 pub mod project;
 pub mod project_build;
 pub mod project_interface;

@@ -19,7 +19,7 @@ use crate::terminal::progress::Progress;
 use crate::trial::Inspected;
 use crate::wasm::compile::Compiler;
 use crate::wasm::validate::{self, Limits, Rejected, inspect};
-use crate::{go, project_interface, project_tables, tables, tools};
+use crate::{go, program, project_interface, project_tables, tables, tools};
 
 /// The output of a language's tools.
 pub enum Built {
@@ -73,11 +73,18 @@ fn build(
     let directory =
         directory.canonicalize().with_context(|| format!("cannot enter {}", directory.display()))?;
     let supplied = project_interface::supplied(&directory, project)?;
-    let supplied_tables = project_tables::supplied(&directory, project)?;
+    let mut supplied_tables = project_tables::supplied(&directory, project)?;
     let origin = |import: Import| origin::describe(import, &directory, project.language);
     let bytes = match tools::run(&directory, project, quick, allows_at_import)? {
         Built::Component(file) => read(&file)?,
-        Built::Core(file) => component::of(&read(&file)?, project, origin)?,
+        Built::Core(file) => match read(&file)? {
+            core if project.language == Language::Other && program::is_program(&core) => {
+                let description = supplied_tables.get_or_insert_default();
+                description.is_editable = true;
+                program::build(&core, project, supplied.as_ref(), description)?
+            }
+            core => component::of(&core, project, origin)?,
+        },
     };
     let mut inspected = check(&bytes, project, origin)?;
     // The component then changes, so optimised code of this one would be of no use.

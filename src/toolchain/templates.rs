@@ -1,5 +1,6 @@
 //! The files of new projects: those of `guests/templates` and `sdk/rust`, which `embedded` links to.
 
+use clap::ValueEnum;
 use heck::ToUpperCamelCase;
 
 use super::project::{Language, ProjectWorld};
@@ -37,6 +38,32 @@ pub fn of(language: Language, world: ProjectWorld) -> Vec<File> {
     let ignore = (".gitignore", embedded!("templates/gitignore"));
     let scenario = ("scenario.txt", embedded!("templates/scenario.txt"));
     [both, of_world, &library, &[ignore, scenario]].concat()
+}
+
+/// A template of a WASI program. Its project has `language = "other"`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum ProgramTemplate {
+    Kotlin,
+    Assemblyscript,
+    #[value(alias = "c++")]
+    Cpp,
+    Lua,
+    /// The skeleton for any other compiler
+    Program,
+}
+
+impl ProgramTemplate {
+    /// The files of a new project, without its settings.
+    pub fn files(self) -> Vec<File> {
+        let own = match self {
+            ProgramTemplate::Kotlin => KOTLIN,
+            ProgramTemplate::Assemblyscript => ASSEMBLYSCRIPT,
+            ProgramTemplate::Cpp => CPP,
+            ProgramTemplate::Lua => LUA,
+            ProgramTemplate::Program => SKELETON,
+        };
+        [PROGRAM, own].concat()
+    }
 }
 
 /// The files of a web application, without the settings of its project, which is in the folder `machine`.
@@ -200,4 +227,39 @@ const ZIG_RESIDENT: &[File] = files! {
     "stream.zig" <- "templates/zig/resident/stream.zig",
     "gen/resident.c" <- "templates/c/resident/gen/resident.c",
     "gen/resident.h" <- "templates/c/resident/gen/resident.h",
+};
+
+const PROGRAM: &[File] = files! {
+    ".gitignore" <- "templates/gitignore",
+    "README.md" <- "templates/program/README.md",
+    "interface.wit" <- "templates/program/interface.wit",
+    "scenario.txt" <- "templates/program/scenario.txt",
+    "tables.json" <- "templates/program/tables.json",
+};
+const SKELETON: &[File] = files! {
+    "build.sh" <- "templates/program/build.sh",
+};
+const KOTLIN: &[File] = files! {
+    "build.sh" <- "templates/program/kotlin/build.sh",
+    "pom.xml" <- "templates/program/kotlin/pom.xml",
+    "src/Json.kt" <- "templates/program/kotlin/Json.kt",
+    "src/Main.kt" <- "templates/program/kotlin/Main.kt",
+};
+const ASSEMBLYSCRIPT: &[File] = files! {
+    "build.sh" <- "templates/program/assemblyscript/build.sh",
+    "package.json" <- "templates/program/assemblyscript/package.json",
+    "assembly/json.ts" <- "templates/program/assemblyscript/json.ts.txt",
+    "assembly/lines.ts" <- "templates/program/assemblyscript/lines.ts.txt",
+    "assembly/main.ts" <- "templates/program/assemblyscript/main.ts.txt",
+};
+const CPP: &[File] = files! {
+    "build.sh" <- "templates/program/cpp/build.sh",
+    "main.cpp" <- "templates/program/cpp/main.cpp",
+    "zig.sh" <- "templates/program/zig.sh",
+};
+const LUA: &[File] = files! {
+    "build.sh" <- "templates/program/lua/build.sh",
+    "main.lua" <- "templates/program/lua/main.lua",
+    "start.c" <- "templates/program/lua/start.c",
+    "zig.sh" <- "templates/program/zig.sh",
 };

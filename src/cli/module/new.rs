@@ -3,16 +3,20 @@
 //! The projects are those of `guests/templates`, which are built and tested unchanged.
 //! Nothing is downloaded, and existing files are never overwritten.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use anyhow::{Context, bail};
-use clap::Args;
+use clap::builder::PossibleValue;
+use clap::{Args, ValueEnum};
 use serde_json::json;
 
 use crate::cli::{Global, Usage, output};
 use crate::toolchain::generate::Sdk;
 use crate::toolchain::project::{FILE, Language, Project, ProjectWorld, check_name};
-use crate::toolchain::templates;
+use crate::toolchain::templates::{self, ProgramTemplate};
 
 /// Placeholders in templates, for the project's name and for its world.
 const NAME: &str = "machine-name";
@@ -26,6 +30,7 @@ const INVARIANTS: &str = "invariants = [\"audit\"] # queries that `simulate` and
 #[command(after_help = "Examples:\n  \
         statehouse module new board --lang ts --web\n  \
         statehouse module new bank --lang python --typed\n  \
+        statehouse module new notes --lang kotlin\n  \
         statehouse module new rate-limiter --lang rust\n  \
         statehouse module new tally --lang python --world resident\n  \
         statehouse module build rate-limiter")]
@@ -34,7 +39,7 @@ pub struct New {
     name: String,
     /// Programming language of the project
     #[arg(long)]
-    lang: Language,
+    lang: Template,
     /// Where the machine keeps its state
     #[arg(long, default_value = "stored")]
     world: ProjectWorld,
@@ -46,14 +51,47 @@ pub struct New {
     web: bool,
 }
 
+/// A value of `--lang`.
+#[derive(Clone, Copy, Debug)]
+enum Template {
+    Language(Language),
+    Program(ProgramTemplate),
+}
+
+impl ValueEnum for Template {
+    fn value_variants<'a>() -> &'a [Template] {
+        static ALL: LazyLock<Vec<Template>> = LazyLock::new(|| {
+            let languages = Language::value_variants().iter().copied().map(Template::Language);
+            languages
+                .chain(ProgramTemplate::value_variants().iter().copied().map(Template::Program))
+                .collect()
+        });
+        &ALL
+    }
+
+    fn to_possible_value(&self) -> Option<PossibleValue> {
+        match self {
+            Template::Language(language) => language.to_possible_value(),
+            Template::Program(program) => program.to_possible_value(),
+        }
+    }
+}
+
 impl New {
     pub fn run(self, global: &Global) -> anyhow::Result<()> {
         check_name(&self.name)?;
-        let project = Project::new(&self.name, self.lang, self.world, self.typed || self.web);
+        let project = match self.lang {
+            Template::Language(language) => {
+                Project::new(&self.name, language, self.world, self.typed || self.web)
+            }
+            // Its types are in interface.wit, with or without --typed.
+            Template::Program(_) => Project::new(&self.name, Language::Other, self.world, false),
+        };
         let directory = PathBuf::from(&project.name);
-        let files = match self.web {
-            true => write_files(&directory, web_files_of(&project)?)?,
-            false => write(&directory, &project)?,
+        let files = match self.lang {
+            _ if self.web => write_files(&directory, web_files_of(&project)?)?,
+            Template::Program(program) => write_files(&directory, program_files_of(&project, program)?)?,
+            Template::Language(_) => write(&directory, &project)?,
         };
         if global.json {
             return Ok(output::json(&json!({ "directory": project.name, "files": files }))?);
@@ -91,6 +129,9 @@ fn write_files(directory: &Path, texts: Vec<(String, String)>) -> anyhow::Result
         let parent = file.parent().unwrap_or(directory);
         std::fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
         std::fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
+        if path == "build.sh" {
+            std::fs::set_permissions(&file, Permissions::from_mode(0o755)).with_context(uncreated)?;
+        }
         files.push(path);
     }
     std::fs::rename(&unfinished, directory).with_context(uncreated)?;
@@ -108,6 +149,19 @@ fn files_of(project: &Project) -> Result<Vec<(String, String)>, Usage> {
     let filled = |text: &str| text.replace(NAME, name).replace(WORLD, world.name());
     let mut files: Vec<_> = templates.iter().map(|(path, text)| (path.to_string(), filled(text))).collect();
     files.push((FILE.to_string(), settings_of(project) + if *typed { INVARIANTS } else { "" }));
+    files.sort();
+    Ok(files)
+}
+
+/// The paths and texts of the files of a WASI program.
+fn program_files_of(project: &Project, program: ProgramTemplate) -> Result<Vec<(String, String)>, Usage> {
+    if project.world != ProjectWorld::Stored {
+        return Err(Usage("a program keeps its state in tables: leave out --world resident".into()));
+    }
+    let templates = program.files().into_iter();
+    let mut files =
+        Vec::from_iter(templates.map(|(path, text)| (path.into(), text.replace(NAME, &project.name))));
+    files.push((FILE.to_string(), settings_of(project)));
     files.sort();
     Ok(files)
 }
@@ -150,7 +204,7 @@ fn sdk_of(project: &Project) -> Result<Sdk, Usage> {
         Language::Python => Ok(Sdk::Python),
         Language::C | Language::Zig | Language::Other => Err(Usage(format!(
             "there is no typed library for {}: use --lang rust, go, js, ts or python, or leave out --typed \
-             and describe the machine in a file interface.wit",
+             and describe the machine in a file interface.wit; --lang program has tables without a library",
             project.language.title()
         ))),
     }
@@ -158,8 +212,6 @@ fn sdk_of(project: &Project) -> Result<Sdk, Usage> {
 
 #[cfg(test)]
 mod tests {
-    use clap::ValueEnum;
-
     use super::*;
 
     fn all() -> impl Iterator<Item = Project> {

@@ -4,7 +4,7 @@
 //! part of that bundle. Both are copied into the project first. `quickjs` turns the bundle into a component,
 //! except for projects of releases up to 0.2: for those, `tool` runs componentize-js.
 
-mod quickjs;
+pub(crate) mod quickjs;
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -14,6 +14,7 @@ use anyhow::{Context, bail};
 use crate::machine::guest::World;
 use crate::project_build;
 use crate::project_build::Built;
+use crate::time::Clock;
 use crate::tools::{self, SCRATCH, Tools, is_at_least, missing};
 use crate::wasm::OPTIONAL_IMPORTS;
 
@@ -126,7 +127,7 @@ impl Tools<'_> {
             let bundle = crate::project_build::read(&folder.join("bundle.js"))?;
             project_build::write(
                 &component,
-                &quickjs::build(&String::from_utf8_lossy(&bundle), self.world)?,
+                &quickjs::build(&String::from_utf8_lossy(&bundle), self.world, Clock::start().now().wall_ms)?,
             )?;
         }
         Ok(Built::Component(component))

@@ -11,7 +11,6 @@ use crate::component;
 use crate::machine::guest::World;
 use crate::terminal::output;
 use crate::terminal::progress::Progress;
-use crate::time::Clock;
 use crate::wasm::compile::LocalCompiler;
 use crate::wasm::prepare::preinit::{Initialization, PreinitError, preinitialize};
 use crate::wasm::prepare::{link, traps};
@@ -19,9 +18,9 @@ use crate::wasm::{Codegen, OPTIONAL_IMPORTS};
 
 const ENGINE: &[u8] = include_bytes!("../embedded/quickjs.wasm");
 
-/// Returns the component of a bundle.
-pub(super) fn build(bundle: &str, world: World) -> anyhow::Result<Vec<u8>> {
-    initialize(&base(bundle, world)?, bundle, &compiler::cached()?)
+/// Returns the component of a bundle. Its top level sees `time_ms`, which also stays in the engine's memory.
+pub(crate) fn build(bundle: &str, world: World, time_ms: u64) -> anyhow::Result<Vec<u8>> {
+    initialize(&base(bundle, world)?, bundle, time_ms, &compiler::cached()?)
 }
 
 /// Returns the engine as a component that imports only the optional interfaces of the bundle.
@@ -40,8 +39,7 @@ fn base(bundle: &str, world: World) -> anyhow::Result<Vec<u8>> {
     link::link(&component::of_engine(core, world, (traps::MODULE, &adapter))?).map_err(invalid)
 }
 
-fn initialize(base: &[u8], bundle: &str, compiler: &LocalCompiler) -> anyhow::Result<Vec<u8>> {
-    let time_ms = Clock::start().now().wall_ms;
+fn initialize(base: &[u8], bundle: &str, time_ms: u64, compiler: &LocalCompiler) -> anyhow::Result<Vec<u8>> {
     let initialization =
         Initialization { request: bundle.as_bytes(), mounts: Vec::new(), time_ms, resets: &[] };
     let compile = |component: &[u8]| {

@@ -1,0 +1,94 @@
+#!/usr/bin/env python3
+"""Measures a node's processor time for one command of a WASI program, beside the same command in JavaScript.
+
+    benches/programs.py PROGRAM [COMMANDS [ROUNDS]]
+
+The command inserts a note into a table with an index. The programs are the templates of `module new`, and
+one in C. They need the tools that `make test-compilers` installs, and the variables that
+tests/programs/run sets.
+"""
+
+import asyncio
+import json
+import statistics
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from rooms import processor_ms
+from turns import connect
+
+CONNECTIONS = 32
+PROGRAMS = ["c", "assemblyscript", "cpp", "kotlin", "lua"]
+
+JAVASCRIPT = """import { command, t, table } from "./statehouse/guest.js";
+const fields = { author: t.string, text: t.string };
+export const notes = table("notes", t.u32, t.record("note", fields)).index("author");
+export const add = command({ args: fields, returns: t.u32 }, (note) => notes.insert(note));
+"""
+C = r"""#include <stdio.h>
+#include <stdlib.h>
+int main(void) {
+    char line[1024];
+    fgets(line, sizeof line, stdin);
+    printf("{\"insert\":{\"table\":\"notes\",\"value\":%.*s}}\n", (int)__builtin_strlen(line) - 9, line + 7);
+    printf("{\"ok\":%d}\n", atoi(fgets(line, sizeof line, stdin)));
+}
+"""
+
+
+def build(program: str, folder: Path, name: str) -> Path:
+    template = {"js": ["js", "--typed"], "c": ["program"]}.get(name, [name])
+    subprocess.run(
+        [program, "module", "new", name, "--lang", *template], cwd=folder, check=True, capture_output=True
+    )
+    if name == "js":
+        (folder / "js/machine.js").write_text(JAVASCRIPT)
+    elif name == "c":
+        (folder / "c/main.c").write_text(C)
+        (folder / "c/build.sh").write_text(
+            '#!/bin/sh\npython-zig cc -target wasm32-wasi -O2 -s main.c -o "$1"\n'
+        )
+    subprocess.run([program, "module", "build", name], cwd=folder, check=True, stdout=subprocess.DEVNULL)
+    return folder / name / f"{name}.component.wasm"
+
+
+async def load(address: str, machine: str, commands: int) -> None:
+    async def send(author: int) -> None:
+        connection = await connect(address, "none")
+        for _ in range(commands // CONNECTIONS):
+            note = {"author": f"user {author}", "text": "a note of ordinary length"}
+            assert await connection.post("add", note, machine) == 200
+        connection.writer.close()
+
+    await asyncio.gather(*map(send, range(CONNECTIONS)))
+
+
+def main(folder: Path, program: str, commands: str = "9600", rounds: str = "5") -> None:
+    components = {name: build(program, folder, name) for name in ["js", *PROGRAMS]}
+    ports = [word for flag in ("--client", "--peer", "--http") for word in (flag, "127.0.0.1:0")]
+    serve = [program, "serve", "--json", "--log", "error", "--bootstrap", "--data-dir", str(folder / "data")]
+    costs: dict[str, list[float]] = {name: [] for name in components}
+    with subprocess.Popen([*serve, *ports], stdout=subprocess.PIPE) as node:
+        try:
+            assert node.stdout
+            ready = json.loads(node.stdout.readline())["ready"]
+            create = [program, "--endpoints", ready["client"], "--timeout", "600", "machine", "create"]
+            for name, component in components.items():
+                subprocess.check_output([*create, name, "--module", str(component)], stderr=subprocess.STDOUT)
+                asyncio.run(load(ready["http"], name, 10 * CONNECTIONS))
+            for name in list(components) * int(rounds):
+                begun_ms = processor_ms(node.pid)
+                asyncio.run(load(ready["http"], name, int(commands)))
+                costs[name].append(1000 * (processor_ms(node.pid) - begun_ms) / int(commands))
+        finally:
+            node.kill()
+    for name, us in costs.items():
+        ratio = statistics.median(own / base for own, base in zip(us, costs["js"], strict=True))
+        print(f"{name}: {statistics.median(us):.0f} us ({min(us):.0f} to {max(us):.0f}): {ratio:.2f}")
+
+
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as temporary:
+        main(Path(temporary), str(Path(sys.argv[1]).resolve()), *sys.argv[2:])
