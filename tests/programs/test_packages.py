@@ -91,7 +91,7 @@ def write_go(project, cases):
 
 
 class Packages(unittest.TestCase):
-    def compare(self, language, write, part=slice(None)):
+    def compare(self, language, write):
         os.environ["TZ"] = "UTC"
         folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         run(STATEHOUSE, "module", "new", "packages", "--lang", language, "--typed", cwd=folder)
@@ -99,7 +99,6 @@ class Packages(unittest.TestCase):
         settings = project / "statehouse.toml"
         settings.write_text(settings.read_text().partition("invariants")[0])
         self.assertEqual(len(cases), PACKAGE_COUNT)
-        cases = cases[part]
 
         accepted, refusals = list(cases), {}
         while True:
@@ -135,10 +134,7 @@ class Packages(unittest.TestCase):
         self.compare("js", write_js)
 
     def test_python(self):
-        # Together they would exceed the limits on a component's size.
-        for first in range(0, PACKAGE_COUNT, 10):
-            with self.subTest(first):
-                self.compare("python", write_python, slice(first, first + 10))
+        self.compare("python", write_python)
 
     def test_go(self):
         self.compare("go", write_go)

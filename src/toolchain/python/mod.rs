@@ -46,6 +46,9 @@ const RUNTIME: &[(&str, &str)] = runtime! {
     "layout" "scan" "standard_library" "strftime" "unsupported"
 };
 
+/// A larger component whose build has compiled packages is built again, with their bytecode from the cache.
+const UNCOMPACTED_BYTES_MAX: u64 = 40 << 20;
+
 /// The messages of `statehouse_runtime`.
 #[derive(Default, Deserialize)]
 struct Report {
@@ -55,6 +58,9 @@ struct Report {
     tolerated: Vec<String>,
     /// The modules that were not found.
     missing: Vec<String>,
+    /// The archives that were not in the cache. Compiling them has left garbage in the component's memory.
+    #[serde(default)]
+    made: Vec<String>,
 }
 
 impl Tools<'_> {
@@ -83,6 +89,10 @@ impl Tools<'_> {
                 (built, report) = self.import_python(&tool, &environment)?;
                 break;
             }
+        }
+        let is_small = |file: &PathBuf| file.metadata().is_ok_and(|it| it.len() <= UNCOMPACTED_BYTES_MAX);
+        if !report.made.is_empty() && !built.as_ref().is_ok_and(is_small) {
+            (built, report) = self.import_python(&tool, &environment)?;
         }
         for warning in report.warnings {
             output::notice(format_args!("warning: {warning}"));

@@ -18,6 +18,9 @@ Item = tuple[str, bool, bytes]
 # The same with the start and end of the compressed content, and its original size.
 Entry = tuple[str, bool, int, int, int]
 
+# The names of the archives that were not in the cache.
+made: list[str] = []
+
 
 class Archive:
     """The compressed contents, then the key and the entries, then the position of these in four bytes."""
@@ -41,6 +44,7 @@ def cached(name: str, key: str, items: Callable[[], Iterable[Item]]) -> Archive:
     with open(unfinished, "wb") as file:
         _write(file, key, items())
     os.replace(unfinished, path)
+    made.append(name)
     return Archive(read(path))
 
 

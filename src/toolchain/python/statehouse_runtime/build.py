@@ -8,7 +8,7 @@ import os
 import sys
 from types import ModuleType
 
-from . import bindings, contents, determinism, errors, files, importer, layout, scan, unsupported
+from . import archive, bindings, contents, determinism, errors, files, importer, layout, scan, unsupported
 
 
 def load() -> dict[str, object]:
@@ -33,7 +33,7 @@ def load() -> dict[str, object]:
         is_final = isinstance(error, scan.BuildError)
         _report(str(error) if is_final else errors.describe(error, building=True))
         raise
-    _report(None, opened=opened, packed=files.packed())
+    _report(None, opened=opened, packed=files.packed(), made=archive.made)
     files.opened.clear()
     importer.seal()
     determinism.reset()
