@@ -172,7 +172,7 @@ test-programs: prepare ## test the protocol of WASI programs, and a committed mo
 	$(WITH_TESTED) tests/programs/run $(TESTED) test_protocol test_cluster
 
 .PHONY: test-compilers
-test-compilers: prepare ## build the templates of WASI programs, and run the conformance test in seven languages
+test-compilers: prepare ## build the templates of WASI programs, and run the conformance test in ten languages
 	$(TESTED_BUILD)
 	$(WITH_TESTED) tests/programs/run $(TESTED) test_compilers
 

@@ -71,3 +71,19 @@ class Compilers(unittest.TestCase):
     def test_rust(self):
         script = 'rustc --edition 2024 --target wasm32-wasip1 -O main.rs -o "$1"'
         self.conforms(new(self.folder, "notes"), "main.rs.txt", "main.rs", script)
+
+    def test_zig(self):
+        script = 'python-zig build-exe -target wasm32-wasi -OReleaseSafe -fstrip main.zig -femit-bin="$1"'
+        self.conforms(new(self.folder, "notes"), "main.zig", "main.zig", script)
+
+    def test_nim(self):
+        script = """nim c --compileOnly --hints:off --cpu:wasm32 --os:any --mm:orc --exceptions:goto \\
+            -d:release -d:useMalloc -d:noSignalHandler --noMain --nimcache:build/nim main.nim
+        echo 'void NimMain(void); int main(void) { NimMain(); }' >build/nim/start.c
+        python-zig cc -target wasm32-wasi -O2 -s -w -I/usr/lib/nim/lib build/nim/*.c -o "$1" """
+        self.conforms(new(self.folder, "notes"), "main.nim", "main.nim", script)
+
+    def test_d(self):
+        script = """ldc2 -mtriple=wasm32-unknown-wasi -betterC -O -release -c main.d -of=build/main.o
+        python-zig cc -target wasm32-wasi -s build/main.o -o "$1" """
+        self.conforms(new(self.folder, "notes"), "main.d", "main.d", script)
