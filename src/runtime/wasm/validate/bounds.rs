@@ -195,9 +195,14 @@ fn check_payload(
 fn check_core(payload: &Payload, counts: &mut Counts, limits: &Limits) -> Result<(), Rejected> {
     let bounds = &limits.bounds;
     match payload {
-        Payload::TypeSection(section) => section.clone().into_iter().try_for_each(|group| {
-            counts.add(TYPES, group.map_err(unreadable)?.types().len().max(1) as u32, bounds.items_max)
-        }),
+        Payload::TypeSection(section) => {
+            counts.add(TYPES, section.count(), bounds.items_max)?;
+            // With WasmGC, an entry is a group of types.
+            section.clone().into_iter().try_for_each(|group| {
+                let more = group.map_err(unreadable)?.types().len().saturating_sub(1);
+                counts.add(TYPES, more as u32, bounds.items_max)
+            })
+        }
         Payload::TagSection(section) => counts.add(TAGS, section.count(), bounds.items_max),
         Payload::ImportSection(section) => {
             counts.add(IMPORTS, section.count(), bounds.items_max)?;
