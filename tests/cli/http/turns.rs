@@ -349,7 +349,8 @@ fn unread_answers_hold_back_only_the_calls_of_their_user() {
     };
     SOON.until("the share is full", || unsent() > 14 << 20);
     assert_eq!(crowd.batch("bob", &large.repeat(40)), 40);
-    assert!(unsent() < 20 << 20);
+    let bytes = unsent();
+    assert!(bytes < 20 << 20, "{bytes}");
     assert_has(crowd.0.run("doctor").ok(), &["heavy users", "shop:eve"]);
     assert_eq!(successes(unread), 60);
     SOON.until("the memory is free", || unsent() == 0);

@@ -149,14 +149,17 @@ fn start(
 ) -> mpsc::UnboundedReceiver<Bytes> {
     let (sender, receiver) = mpsc::unbounded_channel();
     tokio::spawn(async move {
+        let unsent = &unsent;
         let answer = |(call, request)| {
             let response = api.answer(&connection, request);
-            async move { encode(call, response.await).await }
+            // Otherwise the answers that wait for their chunk would not hold back the next calls.
+            async move { unsent.count(encode(call, response.await).await) }
         };
         let answers: FuturesUnordered<_> = calls.into_iter().enumerate().map(answer).collect();
         let answers = answers.ready_chunks(CALLS_MAX).take_until(sender.closed());
+        let chunks = answers.map(|ready| ready.concat());
         // Sending fails if the client is gone, which also ends the stream.
-        answers.for_each(|ready| std::future::ready(_ = sender.send(unsent.count(ready.concat())))).await;
+        chunks.for_each(|chunk| std::future::ready(_ = sender.send(unsent.count(chunk)))).await;
     });
     receiver
 }
