@@ -31,11 +31,13 @@ def counts(node: Node) -> tuple[int, int]:
 
 
 def check_room(node: Node) -> None:
+    """The access function and the rest have a recording each, and a command renews only one of them."""
     for command, part, expected in [
-        (["join", 0, ""], "[]", (2, 1)),
-        (["post", 0, 1, "hello"], '["hello"]', (5, 2)),
-        (["leave", 0, ""], "members-only", (8, 3)),
-        (["join", 0, ""], '["hello"]', (11, 4)),
+        (["join", 0, ""], "[]", (2, 2)),
+        (["post", 0, 1, "hello"], '["hello"]', (5, 3)),
+        (["leave", 0, ""], "members-only", (8, 4)),
+        # The recording of the rest still holds, so all four calls are hits.
+        (["join", 0, ""], '["hello"]', (12, 5)),
     ]:
         node.run("call", "m", *command)
         answers = [get(node, f"/v1/machines/m/{ROOM}")[0] for _ in range(4)]
