@@ -57,8 +57,8 @@ void add_modules(void);
 JSValue add_codec(void);
 bool any_bytes_of(JSValue value, Bytes *bytes);
 
-// rows.c
-void add_rows(JSValue codec);
+// tables/store.c
+void add_tables(JSValue codec);
 
 // values.c
 extern Record CONTEXT, VIEW, VARIANT, LEASE_END, UPGRADE, PAIR, OUTCOME, RESPONSE;

@@ -187,7 +187,7 @@ static void start_engine(void) {
     for (size_t at = 0; at < COUNT(tags); at++) tags[at] = JS_NewAtomString(js, names[at]);
     prepare_records();
     add_modules();
-    add_rows(add_codec());
+    add_tables(add_codec());
 }
 
 // Runs the top level of the bundle. Returns whether that succeeded.

@@ -72,6 +72,28 @@ JSAtom property_at(JSValue object, int at, JSValue *value) {
     return property->atom;
 }
 
+const JSValue *values_like(JSValue value, JSValue model) {
+    _Static_assert(sizeof(JSProperty) == sizeof(JSValue), "properties are an array of values");
+    if (!JS_IsObject(value)) return NULL;
+    JSObject *object = JS_VALUE_GET_OBJ(value), *other = JS_VALUE_GET_OBJ(model);
+    return object->shape == other->shape && object->class_id == other->class_id ? &object->prop->u.value
+                                                                                : NULL;
+}
+
+uint32_t retain_values(const JSValue *values, uint32_t count, JSValue *retained) {
+    JSValue *to = retained;
+    for (const JSValue *end = values + count; values < end; values++) {
+        if (JS_VALUE_HAS_REF_COUNT(*values)) *to++ = js_dup(*values);
+    }
+    return to - retained;
+}
+
+bool is_shared(JSValue object) { return JS_REF_COUNT(JS_VALUE_GET_PTR(object)) != 1; }
+
+void release_values(JSContext *context, const JSValue *values, uint32_t count) {
+    for (const JSValue *end = values + count; values < end; values++) JS_FreeValue(context, *values);
+}
+
 JSValue new_like(JSContext *context, JSValue model, JSValue *values) {
     JSObject *other = JS_VALUE_GET_OBJ(model);
     // Objects may share only such a shape.
@@ -81,6 +103,11 @@ JSValue new_like(JSContext *context, JSValue model, JSValue *values) {
     JSProperty *properties = JS_VALUE_GET_OBJ(object)->prop;
     for (int at = other->shape->prop_count; at-- > 0;) properties[at].u.value = values[at];
     return object;
+}
+
+void add_field(JSContext *context, JSValue object, JSAtom name, JSValue value) {
+    if (add_known_property(context, object, name, value)) return;
+    if (JS_DefinePropertyValue(context, object, name, value, JS_PROP_C_W_E) < 0) abort();
 }
 
 JSValue *time_of(JSValue date) { return &JS_VALUE_GET_OBJ(date)->u.object_data; }
@@ -149,8 +176,11 @@ static void freeze_counts(JSRuntime *runtime) {
 
 // Fills the holes of the heap, so that the allocations of an instance lie together. Leaves it room, because
 // growing a memory takes system calls.
-static void close_holes(JSRuntime *runtime) {
+static void close_holes(void) {
+    const size_t nursery_bytes = 256 << 10;
+    uint8_t *blocks = malloc(nursery_bytes + JS_ARENA_MAX_SMALL_SIZE);
     void *volatile room = malloc(512 << 10);
+    if (!blocks) abort();
     for (size_t size = 64 << 10; size >= 8; size /= 2) {
         void *volatile block;
         do block = malloc(size);
@@ -158,18 +188,15 @@ static void close_holes(JSRuntime *runtime) {
         free(block);
     }
     free(room);
-    for (int class = 0; class < JS_ARENA_BLOCK_SIZE_COUNT; class++) {
-        size_t size = arena_block_sizes[class] - sizeof(JSMallocBlockHeader);
-        while (!list_empty(&runtime->arena_state.free_arena_list[class])) js_arena_malloc(runtime, size);
-        // This block begins a new arena, and keeps it from being freed whenever it is empty.
-        js_arena_malloc(runtime, size);
-    }
+    nursery = blocks;
+    nursery_end = blocks + nursery_bytes;
 }
 
 void freeze_heap(JSContext *context) {
     // A collection would reorder the list of objects.
     JS_SetGCThreshold(context->rt, -1);
     create_built_ins(context);
+    free_spare_blocks(context->rt);
     freeze_counts(context->rt);
-    close_holes(context->rt);
+    close_holes();
 }

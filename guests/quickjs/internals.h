@@ -28,8 +28,17 @@ bool items_of(JSValue value, const JSValue **items, uint32_t *count);
 int property_count(JSValue value, JSValue model);
 // Borrows a property, and returns its name. Returns `JS_ATOM_NULL` for a getter or a deleted property.
 JSAtom property_at(JSValue object, int at, JSValue *value);
+// Borrows the values of an object's properties, or returns NULL unless it has the very shape of `model`.
+const JSValue *values_like(JSValue value, JSValue model);
+// Adds a reference to each value that counts them, and copies those to `retained`. Returns their number.
+uint32_t retain_values(const JSValue *values, uint32_t count, JSValue *retained);
+// Whether an object has more than one reference.
+bool is_shared(JSValue object);
+void release_values(JSContext *context, const JSValue *values, uint32_t count);
 // Moves values into an object or a date with the properties of `model`, none of which was ever redefined.
 JSValue new_like(JSContext *context, JSValue model, JSValue *values);
+// Moves a value into a new property of a plain object.
+void add_field(JSContext *context, JSValue object, JSAtom name, JSValue value);
 // The milliseconds of a date, as a number.
 JSValue *time_of(JSValue date);
 // Writes a line for each running function that fits, and returns the length. `files` and `runs` are the

@@ -69,8 +69,7 @@
  * @property {boolean} isQuery
  * @property {boolean} [isObserved] Whether it is a query with a blank position.
  * @property {import("./registry.js").Registry | undefined} tables Absent while a test reads any tables.
- * @property {import("./changes.js").Held[] | undefined} [listed] The first values that can be changed in place.
- * @property {import("./changes.js").Changes} [changes] All such values, once the list does not suffice.
+ * @property {import("./native.js").AnyChanges | undefined} [changes] The values that can be changed in place.
  * @property {import("./journal.js").Journal | undefined} [journal] During an inner call.
  * @property {boolean} [hasDeleted] Whether the `delete` of a table was called.
  * @property {Error} [notUndone] A change of a failed inner call remains, so the input must not succeed.

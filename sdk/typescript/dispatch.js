@@ -2,7 +2,6 @@
 
 import { withAccess } from "./access.js";
 import { enter, reading, writing } from "./call.js";
-import { checkChanges } from "./changes.js";
 import { checkType, encodeOutput, isObject, t, u64, witName } from "./codec.js";
 import { describe } from "./description.js";
 import { BAD_ARGUMENTS, CodecError, Refusal, TYPED_ERROR, TableError } from "./errors.js";
@@ -10,7 +9,7 @@ import * as indexing from "./indexing.js";
 import { DUPLICATE, fromUtf8, isJsonObject, parse, show, toUtf8 } from "./json.js";
 import * as messages from "./messages.js";
 import * as migration from "./migration.js";
-import { accelerate, binaryOf, callsPlan, planOf, textOf } from "./native.js";
+import { accelerate, binaryOf, callsPlan, nativeChanges, planOf, textOf } from "./native.js";
 import { ASKED_POSITION, OBSERVE, isBefore } from "./observed.js";
 import * as operator from "./operator.js";
 import { profileFor } from "./profile.js";
@@ -508,6 +507,7 @@ export class Machine {
     /** @type {Call} */
     const call = { host, machine: this, tables: this.tables, time: position.time, isQuery: false };
     const outer = enter(call);
+    nativeChanges?.begin(call, false);
     try {
       const context = new Context(position);
       const answer =
@@ -515,11 +515,12 @@ export class Machine {
           ? this.#dispatch("command", this.commands, input.val, context)
           : this.#notify(input, context);
       if (call.notUndone) throw call.notUndone;
-      if (call.listed || call.changes) checkChanges(call);
+      (nativeChanges ?? call.changes)?.check();
       return answer;
     } catch (error) {
       throw error instanceof TableError ? rejection(error.code, error.message) : error;
     } finally {
+      nativeChanges?.end();
       enter(outer);
     }
   }
@@ -563,11 +564,13 @@ export class Machine {
     if (isObserved) Object.defineProperties(context, ASKED_POSITION);
     const { time } = position;
     const outer = enter({ host, machine: this, tables: this.tables, time, isQuery: true, isObserved });
+    nativeChanges?.begin(undefined, true);
     try {
       return this.#dispatch("query", this.queries, request, context);
     } catch (error) {
       throw error instanceof TableError ? rejection(error.code, error.message) : error;
     } finally {
+      nativeChanges?.end();
       enter(outer);
     }
   }

@@ -164,6 +164,7 @@ export class IndexEntries {
     this.prefix = entriesPrefix(rows.binaryName, this.definition);
     this.mark = markKey(rows.binaryName, this.definition);
     const plan = newPlan("record", this.fields);
+    this.plan = plan;
     /** @type {(entry: string) => any} */
     this.readEntry = entryReader(plan, this.prefix, planOf(rows.values), rows.prefix, rows.tag);
     /**

@@ -1,7 +1,7 @@
 // Makes a command or a task atomic when another one calls it. The host undoes only whole inputs, so during an
 // inner call the journal notes how to undo each change, or holds the change back until the call has returned.
 
-import { copyOf } from "./changes.js";
+import { changesOf, copyOf } from "./changes.js";
 import { current } from "./call.js";
 import { Refusal } from "./errors.js";
 
@@ -174,6 +174,7 @@ export function atomically(callee, args, run) {
   } finally {
     call.journal = undefined;
     call.host = host;
+    changesOf(call).commit();
     for (const change of journal.held) change();
   }
 }
@@ -190,6 +191,7 @@ function attempt(call, journal, callee, args, run) {
   const { undo, held, formerBytes } = journal;
   const [undoLength, heldLength] = [undo.length, held.length];
   const saved = saveContents(args, new Map());
+  const mark = changesOf(call).mark();
   try {
     return run();
   } catch (error) {
@@ -198,6 +200,7 @@ function attempt(call, journal, callee, args, run) {
     saved.forEach(restoreContent);
     // Restoring only a part of the rows is of no use, and could exceed the limit on writes.
     const restores = !undo.includes(TOO_MANY_ROWS, undoLength);
+    if (restores) changesOf(call).undo(mark);
     held.length = heldLength;
     journal.formerBytes = formerBytes;
     for (const step of undo.splice(undoLength).reverse()) {

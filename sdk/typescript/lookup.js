@@ -3,6 +3,7 @@
 import { checkLimit, readPage } from "./cursors.js";
 import { show } from "./json.js";
 import { KEY_BYTES_MAX, above } from "./keys.js";
+import { accelerateMethods } from "./native.js";
 import { checkRange } from "./options.js";
 import { SCAN_ROWS_FIRST, SCAN_ROWS_MAX } from "./rows.js";
 
@@ -84,6 +85,8 @@ export class Index {
   /** @param {IndexEntries} index */
   constructor(index) {
     this.#index = index;
+    const { native, indexes } = index.rows;
+    accelerateMethods(this, ["entries", "keys", "values"], native, indexes.indexOf(index));
   }
 
   /**
@@ -100,7 +103,7 @@ export class Index {
       );
     }
     const limit = values.some((value) => value === undefined || value === null) ? 0 : 2;
-    const found = [...this.#visit(spanOf(index, { prefix: values }), false, limit, this.#pair)];
+    const found = [...this.entries(/** @type {any} */ ({ prefix: values, limit }))];
     if (found.length < 2) return found[0];
     const keys = found.map(([key]) => rows.keys.encode(key).slice(0, 100)).join(" and ");
     throw new Error(`the unique ${label} has the duplicates ${keys}: change one of these rows`);

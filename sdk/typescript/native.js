@@ -1,6 +1,6 @@
-// The codec inside the engine of `statehouse module build`, which takes a fraction of the fuel. It handles only
-// canonical JSON and plain values, and leaves anything else to `codec.js` and `keys.js`, which define the results
-// and have all messages. Node.js and other engines lack it.
+// The codec and the tables inside the engine of `statehouse module build`, which take a fraction of the fuel.
+// They handle only canonical JSON and plain values, and leave anything else to this library, which defines the
+// results and has all messages. Node.js and other engines lack them.
 
 import { Decimal } from "./decimal.js";
 import { fromBinary, fromUtf8, textToBinary, toBinary } from "./json.js";
@@ -23,6 +23,22 @@ import { fromBinary, fromUtf8, textToBinary, toBinary } from "./json.js";
 
 /** @typedef {object | undefined} Plan A type as the engine knows it. */
 
+/** @typedef {Omit<import("./changes.js").Changes, "follow"> & {follow: AnyFollow}} AnyChanges */
+/** @typedef {(...row: Parameters<import("./changes.js").Changes["follow"]>) => unknown} AnyFollow */
+
+/**
+ * The engine follows the values of one call at a time, and its methods of tables work only during that call.
+ * @typedef {AnyChanges & {begin(call: object | undefined, isQuery: boolean): void, end(): void}} NativeChanges
+ */
+
+/**
+ * `guests/quickjs/tables/table.c` defines the arguments.
+ * @typedef {object} NativeTables
+ * @property {(rows: object, source: unknown, writes: object, parts: unknown[]) => object | undefined} table
+ * @property {(name: string, table: object, index: number | undefined, general: unknown) => unknown} method
+ * @property {(table: object) => void} accept
+ */
+
 /**
  * @typedef {object} Native
  * @property {(kind: string, members: unknown[][], prototype?: object) => Plan} plan
@@ -30,6 +46,8 @@ import { fromBinary, fromUtf8, textToBinary, toBinary } from "./json.js";
  * @property {(binary: string) => Uint8Array} toArray
  * @property {(fields: Plan, indexPrefix: string, values: Plan, rowPrefix: string, tag: string) =>
  *   (entry: string) => any} [entryReader] The engine of 0.4.0 lacks it.
+ * @property {NativeChanges} [changes] The engines up to 0.5.0 lack it, and `tables`.
+ * @property {NativeTables} [tables]
  * @property {Store} store
  * @property {Host["events"]} events
  */
@@ -49,6 +67,24 @@ export const accelerate = native?.accelerate ?? ((_operation, _plan, _prefix, ge
  * `null` if the row needs the general codec or no longer has that entry.
  */
 export const entryReader = native?.entryReader ?? (() => () => null);
+
+export const nativeChanges = native?.changes;
+export const nativeTables = native?.tables;
+
+/**
+ * Gives a table or an index the engine's methods, which pass all unusual cases to those of its class.
+ * @param {object} object
+ * @param {string[]} names
+ * @param {object | undefined} table
+ * @param {number} [index] The position of the index in the table.
+ */
+export function accelerateMethods(object, names, table, index) {
+  if (!table || !nativeTables) return;
+  for (const name of names) {
+    const value = nativeTables.method(name, table, index, Reflect.get(object, name));
+    Object.defineProperty(object, name, { value });
+  }
+}
 
 /** @type {WeakMap<AnyType, Plan>} */
 const plans = new WeakMap();

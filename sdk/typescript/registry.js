@@ -60,6 +60,7 @@ export class Registry {
         );
       }
       this.use(rows);
+      rows.accept(this);
     }
   }
 

@@ -2,13 +2,14 @@
 // libraries of all languages read the same bytes.
 
 import { current, reading, writing } from "./call.js";
-import { hold, snapshotsOf } from "./changes.js";
+import { Source, changesOf } from "./changes.js";
 import { encodeRow } from "./codec.js";
 import { RowError, within } from "./errors.js";
-import { IndexEntries } from "./indexes.js";
+import { IndexEntries, countKey } from "./indexes.js";
 import { show, textToBinary, toUtf8 } from "./json.js";
 import { above, decodeKey, encodeKey, toHex } from "./keys.js";
-import { accelerate, binaryOf, planOf, textOf } from "./native.js";
+import { accelerate, binaryOf, nativeTables, planOf, textOf } from "./native.js";
+import { snapshotsOf } from "./snapshots.js";
 
 /** @import { Call } from "./call.js" */
 /** @import { AnyType } from "./codec.js" */
@@ -100,16 +101,43 @@ export class Rows {
     /** Whether writes must also change entries or a count. */
     this.isIndexed = schema.isCounted || this.indexes.length > 0;
     const snapshots = snapshotsOf(values);
-    /** @type {import("./changes.js").Source | undefined} */
-    this.source = snapshots && {
-      type: values,
-      snapshots,
-      nameRow: (key) => `the row ${this.#showKey(key).slice(0, 100)} of the ${this.label}`,
-      decode: this.decode,
-    };
+    /** @type {(key: string) => string} */
+    const nameRow = (key) => `the row ${this.#showKey(key).slice(0, 100)} of the ${this.label}`;
+    /** @type {Source | undefined} */
+    this.source = snapshots && new Source(values, snapshots, this, nameRow);
     /** Whether a write needs more than storing the row. */
     this.isWatched = this.isIndexed || snapshots !== undefined;
     this.read = snapshots ? this.#follow.bind(this) : this.decode;
+    /** The table as the engine knows it. That is not worth its cost if a call declares the table. */
+    this.native = current ? undefined : nativeTables?.table(this, this.source, this.writes, this.#parts());
+  }
+
+  #parts() {
+    const counter = this.schema.isCounted ? countKey(this.binaryName) : "";
+    const indexes = this.indexes.flatMap(({ plan, prefix, mark, isUnique }) => [
+      plan,
+      prefix,
+      mark,
+      isUnique,
+    ]);
+    return [planOf(this.keys), planOf(this.values), this.prefix, this.tag, this.idKey, counter, ...indexes];
+  }
+
+  /**
+   * Notes that a machine has checked the declaration.
+   * @param {Call["tables"]} registry
+   */
+  accept(registry) {
+    this.registry = registry;
+    if (this.native) nativeTables?.accept(this.native);
+  }
+
+  /**
+   * Throws unless an index is ready. The engine calls this.
+   * @param {number} position
+   */
+  checkIndex(position) {
+    this.indexes[position]?.checkReady(this.reading().host.store);
   }
 
   /** Returns the call in progress. */
@@ -133,7 +161,7 @@ export class Rows {
   /** @param {Call} call */
   #register(call) {
     call.tables?.use(this);
-    this.registry = call.tables;
+    this.accept(call.tables);
     return call;
   }
 
@@ -193,7 +221,7 @@ export class Rows {
   #follow(row, key) {
     const call = current;
     const value = this.decode(row, key);
-    if (call && !call.isQuery && this.source) hold(call, this.source, key, value, row, false);
+    if (call && !call.isQuery && this.source) changesOf(call).follow(this.source, key, value, row);
     return value;
   }
 

@@ -1,7 +1,7 @@
 // Ordered tables in the host's store, as machines declare and use them.
 
 import { current } from "./call.js";
-import { heldBy, hold } from "./changes.js";
+import { changesOf } from "./changes.js";
 import { checkType, t } from "./codec.js";
 import { readPage } from "./cursors.js";
 import { nextId, recordId } from "./ids.js";
@@ -9,6 +9,7 @@ import { checkEntries, clearIndexes, countOf, removeEntries, writeEntries } from
 import { show } from "./json.js";
 import { above, isKeyType } from "./keys.js";
 import { Index } from "./lookup.js";
+import { accelerateMethods } from "./native.js";
 import { checkRange, surplus } from "./options.js";
 import { Rows, SCAN_ROWS_MAX } from "./rows.js";
 
@@ -54,12 +55,23 @@ import { Rows, SCAN_ROWS_MAX } from "./rows.js";
 const RANGE_OPTIONS = ["start", "end", "after", "prefix", "reverse"];
 const LOOP_OPTIONS = [...RANGE_OPTIONS, "limit"];
 const INDEXES_MAX = 16;
+const NATIVE_METHODS = ["get", "has", "set", "insert", "delete", "entries", "keys", "values"];
 
 /**
  * The tables that were declared at import, with each step of their declarations.
  * @type {Map<unknown, Rows>}
  */
 export const declaredTables = new Map();
+
+/**
+ * Cuts off the keys of a span before a key, or else from it on.
+ * @param {[string, string]} span
+ * @param {string} key
+ * @param {boolean} isEnd
+ */
+function narrow(span, key, isEnd) {
+  if (isEnd ? key < span[1] : key > span[0]) span[Number(isEnd)] = key;
+}
 
 /** @param {unknown} name */
 function checkName(name) {
@@ -111,10 +123,10 @@ function noteSet(rows, call, key, value, row) {
   try {
     if (rows.isIndexed) entries = checkEntries(rows, store, key, former, value);
   } catch (error) {
-    heldBy(call)?.noteRefused(key, value);
+    changesOf(call).noteRefused(key, value);
     throw error;
   }
-  if (rows.source) hold(call, rows.source, key, value, row, true);
+  if (rows.source) changesOf(call).noteSet(rows.source, key, value, row);
   if (entries) writeEntries(rows, store, key, entries, former === undefined);
 }
 
@@ -151,6 +163,7 @@ export class Table {
     this.#rows = rows;
     this.#indexes = new Map(rows.indexes.map((entries) => [entries.title, new Index(entries)]));
     if (!current) declaredTables.set(this, rows);
+    accelerateMethods(this, NATIVE_METHODS, rows.native);
     // `table[key] = value` would store nothing.
     Object.preventExtensions(this);
   }
@@ -280,10 +293,7 @@ export class Table {
     const rows = this.#rows;
     if (extra !== undefined) throw surplus(`${rows.label}: get(key)`, extra, "write `get(key) ?? value`");
     const stored = rows.encodeKey(key);
-    // A call of a function takes as much fuel as one of the host, so the usual case is checked here.
-    const row = (current && current.tables === rows.registry ? current : rows.reading()).host.store.get(
-      stored,
-    );
+    const row = rows.reading().host.store.get(stored);
     return row === undefined ? undefined : rows.read(row, stored);
   }
 
@@ -358,7 +368,7 @@ export class Table {
     if (extra !== undefined) throw surplus(`${rows.label}: delete(key)`, extra);
     const call = rows.writing();
     const stored = rows.encodeKey(key);
-    heldBy(call)?.noteDelete(stored);
+    changesOf(call).noteDelete(stored);
     call.hasDeleted = true;
     const { store } = call.host;
     const former = store.get(stored);
@@ -379,7 +389,7 @@ export class Table {
     const [start, end] = this.#span(range);
     if (extra !== undefined) throw surplus(`${rows.label}: clear(range)`, extra);
     if (start >= end) return;
-    heldBy(call)?.noteClear(start, end);
+    changesOf(call).noteClear(start, end);
     if (rows.isIndexed) clearIndexes(rows, call.host.store, start, end);
     call.host.store.deleteSpan(start, end);
   }
@@ -498,13 +508,13 @@ export class Table {
     const rows = this.#rows;
     checkRange(rows.label, range, options);
     const prefix = range.prefix === undefined ? rows.prefix : this.#encodePrefix(range.prefix);
-    const starts = [prefix];
-    const ends = [above(prefix)];
-    if (range.start !== undefined) starts.push(rows.encodeKey(range.start));
-    if (range.end !== undefined) ends.push(rows.encodeKey(range.end));
-    if (after !== undefined && range.reverse) ends.push(rows.encodeKey(after));
-    if (after !== undefined && !range.reverse) starts.push(`${rows.encodeKey(after)}\0`);
-    return /** @type {[string, string]} */ ([starts.sort().at(-1), ends.sort()[0]]);
+    /** @type {[string, string]} */
+    const span = [prefix, prefix === rows.prefix ? rows.end : above(prefix)];
+    if (range.start !== undefined) narrow(span, rows.encodeKey(range.start), false);
+    if (range.end !== undefined) narrow(span, rows.encodeKey(range.end), true);
+    if (after !== undefined && range.reverse) narrow(span, rows.encodeKey(after), true);
+    if (after !== undefined && !range.reverse) narrow(span, `${rows.encodeKey(after)}\0`, false);
+    return span;
   }
 
   /** @param {unknown} prefix */

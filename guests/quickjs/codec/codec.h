@@ -52,8 +52,12 @@ typedef struct {
     JSValue tag;
     // The name in JSON, the last one before it, and the JSON of the default. The last two may be empty.
     Bytes name, former_name, default_json;
+    // A comma, the name in quotes, and a colon. `name` lies within it.
+    Bytes label;
     // An object with the fields up to this one. It also keeps their shape for the machine's own objects.
     JSValue model;
+    // The position of the next mutable member, or else the number of members.
+    uint32_t next_mutable;
 } Member;
 
 // A type.
@@ -63,7 +67,10 @@ struct Plan {
     // Of an integer: whether it is a BigInt, and the greatest magnitudes above and below zero.
     bool is_big;
     uint64_t above_max, below_max;
-    // A decimal, for its prototype.
+    // Whether a value can be changed in place, and whether an immutable one may have a count of references.
+    bool is_mutable, has_references;
+    uint32_t first_mutable;
+    // A decimal, for its prototype, or a record with all fields.
     JSValue model;
     uint32_t count;
     Member members[];
@@ -83,7 +90,7 @@ typedef struct {
 // Objects for `new_like` and `property_count`, and the names of their properties.
 typedef struct {
     JSValue object, bare_case, full_case, date, map;
-    JSAtom tag, value, text, microseconds;
+    JSAtom tag, value, text, microseconds, plan, has_deleted;
 } Models;
 
 typedef enum { UNESCAPED, AS_JSON, AS_KEY } Escaping;
@@ -137,6 +144,8 @@ JSValue read_value(const Plan *plan, Input *input);
 JSValue decline(JSValue *values, uint32_t count);
 JSValue new_array(JSValue *values, uint32_t count);
 bool put_value(const Plan *plan, JSValue value);
+int gather_fields(const Plan *plan, JSValue record, JSValue *values);
+const Member *case_of(const Plan *plan, JSValue object, JSValue *value);
 JSValue read_key(const Plan *plan, Input *input);
 bool skip_key(const Plan *plan, Input *input);
 bool put_key(const Plan *plan, JSValue value);
@@ -179,6 +188,28 @@ static inline bool narrow_of(JSValue value, Bytes *bytes) {
     return true;
 }
 
+// Whether the `Word` at an offset differs between two runs of bytes.
+#define DIFFERS(Word, one, other, at)                                                                        \
+    ({                                                                                                       \
+        Word first_, second_;                                                                                \
+        memcpy(&first_, (const uint8_t *)(one) + (at), sizeof first_);                                       \
+        memcpy(&second_, (const uint8_t *)(other) + (at), sizeof second_);                                   \
+        first_ != second_;                                                                                   \
+    })
+
+// The last word of a run may overlap the one before it.
+static inline bool are_same_bytes(const void *one, const void *other, size_t length) {
+    if (length >= 8) {
+        for (size_t at = 0; at < length - 8; at += 8) {
+            if (DIFFERS(uint64_t, one, other, at)) return false;
+        }
+        return !DIFFERS(uint64_t, one, other, length - 8);
+    }
+    if (length >= 4) return !DIFFERS(uint32_t, one, other, 0) && !DIFFERS(uint32_t, one, other, length - 4);
+    if (length >= 2) return !DIFFERS(uint16_t, one, other, 0) && !DIFFERS(uint16_t, one, other, length - 2);
+    return length == 0 || !DIFFERS(uint8_t, one, other, 0);
+}
+
 // Skips a byte if it comes next.
 static inline bool skip(Input *input, uint8_t byte) {
     if (input->at == input->end || *input->at != byte) return false;
@@ -188,17 +219,7 @@ static inline bool skip(Input *input, uint8_t byte) {
 
 // The same for several.
 static inline bool skip_bytes(Input *input, const void *bytes, size_t length) {
-    if ((size_t)(input->end - input->at) < length) return false;
-    const uint8_t *found = input->at, *expected = bytes;
-    for (; length >= 4; length -= 4, found += 4, expected += 4) {
-        uint32_t one, other;
-        memcpy(&one, found, 4);
-        memcpy(&other, expected, 4);
-        if (one != other) return false;
-    }
-    for (; length > 0; length--) {
-        if (*found++ != *expected++) return false;
-    }
-    input->at = found;
+    if ((size_t)(input->end - input->at) < length || !are_same_bytes(input->at, bytes, length)) return false;
+    input->at += length;
     return true;
 }

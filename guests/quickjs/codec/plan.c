@@ -28,7 +28,7 @@ static void free_plan(JSRuntime *runtime, JSValue owner) {
         JS_FreeValueRT(runtime, member->tag);
         JS_FreeValueRT(runtime, member->model);
         JS_FreeAtomRT(runtime, member->key);
-        free(member->name.ptr);
+        free(member->label.ptr);
         free(member->former_name.ptr);
         free(member->default_json.ptr);
     }
@@ -47,6 +47,8 @@ void prepare_plans(void) {
     models.tag = JS_NewAtom(js, "tag");
     models.value = JS_NewAtom(js, "value");
     models.text = JS_NewAtom(js, "text");
+    models.plan = JS_NewAtom(js, "plan");
+    models.has_deleted = JS_NewAtom(js, "hasDeleted");
     models.microseconds = JS_ValueToAtom(js, JS_NewSymbol(js, "statehouse.microseconds", true));
     models.object = JS_NewObject(js);
     models.bare_case = with_property(JS_NewObject(js), models.tag, JS_PROP_C_W_E);
@@ -57,7 +59,7 @@ void prepare_plans(void) {
 }
 
 const Plan *plan_of(JSValue owner) {
-    static const Plan unhandled = {.kind = UNHANDLED};
+    static const Plan unhandled = {.kind = UNHANDLED, .is_mutable = true};
     const Plan *plan = JS_GetOpaque(owner, plan_class);
     return plan ? plan : &unhandled;
 }
@@ -75,6 +77,15 @@ const Member *member_by_tag(const Plan *plan, JSValue tag) {
     return NULL;
 }
 
+static Bytes new_label(Bytes name) {
+    uint8_t *label = malloc(name.len + 4);
+    if (!label) abort();
+    memcpy(label, ",\"", 2);
+    memcpy(label + 2, name.ptr, name.len);
+    memcpy(label + 2 + name.len, "\":", 2);
+    return (Bytes){label, name.len + 4};
+}
+
 // Adds the member `[key, name, plan, default, former name]`.
 static bool add_member(Plan *plan, JSValue row) {
     const JSValue *parts;
@@ -85,12 +96,14 @@ static bool add_member(Plan *plan, JSValue row) {
     const Plan *inner = plan_of(parts[2]);
     if (!narrow_of(parts[4], &former_name) || inner->depth == DEPTH_MAX) return false;
     JSAtom key = JS_ValueToAtom(js, parts[0]);
+    Bytes label = new_label(name);
     Member *member = &plan->members[plan->count++];
     *member = (Member){.plan = inner,
                        .owner = JS_DupValue(js, parts[2]),
                        .key = key,
                        .tag = JS_AtomToString(js, key),
-                       .name = copy_of(name),
+                       .name = {label.ptr + 2, name.len},
+                       .label = label,
                        .former_name = copy_of(former_name),
                        .default_json = copy_of(default_json),
                        .model = plan->kind == RECORD ? JS_NewObject(js) : JS_UNDEFINED};
@@ -116,6 +129,21 @@ static void set_kind(Plan *plan, Bytes text) {
     }
 }
 
+// Notes what a snapshot needs to know.
+static void set_mutability(Plan *plan) {
+    Kind kind = plan->kind;
+    const Plan *inner = kind == OPTION ? plan->members[0].plan : NULL;
+    bool is_container = kind >= LIST && kind != ENUM;
+    plan->is_mutable = inner ? inner->is_mutable : is_container || kind == BASE64 || kind == TIMESTAMP;
+    bool is_number = kind == FLOAT || kind == FLOAT32 || (kind == INTEGER && !plan->is_big);
+    plan->has_references = inner ? inner->has_references : !is_number && kind != BOOL;
+    plan->first_mutable = plan->count;
+    for (uint32_t at = plan->count; at-- > 0;) {
+        plan->members[at].next_mutable = plan->first_mutable;
+        if (plan->members[at].plan->is_mutable) plan->first_mutable = at;
+    }
+}
+
 // `plan(kind, members, prototype of decimals)`. Returns `undefined` for a type that is not handled.
 JSValue new_plan(JSContext *, JSValue, int, JSValue *arguments) {
     Bytes kind;
@@ -137,7 +165,9 @@ JSValue new_plan(JSContext *, JSValue, int, JSValue *arguments) {
     if (plan->kind == MAP) is_handled = count == 2;
     if (plan->kind == RECORD || plan->kind == TUPLE) is_handled = count <= FIELDS_MAX;
     for (uint32_t at = 0; is_handled && at < count; at++) is_handled = add_member(plan, rows[at]);
-    if (is_handled) return owner;
-    JS_FreeValue(js, owner);
-    return JS_UNDEFINED;
+    if (!is_handled) return JS_FreeValue(js, owner), JS_UNDEFINED;
+    set_mutability(plan);
+    if (plan->kind == RECORD)
+        plan->model = JS_DupValue(js, count ? plan->members[count - 1].model : models.object);
+    return owner;
 }

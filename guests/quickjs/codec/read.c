@@ -27,7 +27,10 @@ static inline bool skip_name(Input *input, Bytes name) {
 JSValue read_integer(const Plan *plan, Input *input, bool is_quoted) {
     Integer integer = {0, skip(input, '-')};
     const uint8_t *start = input->at, *at = start;
-    for (; at < input->end && is_digit(*at); at++) {
+    // Up to 19 digits cannot overflow.
+    const uint8_t *safe_end = input->end - at > 19 ? at + 19 : input->end;
+    for (; at < safe_end && is_digit(*at); at++) integer.magnitude = integer.magnitude * 10 + (*at - '0');
+    for (; at == safe_end && at < input->end && is_digit(*at); at++, safe_end++) {
         if (integer.magnitude > (UINT64_MAX - (*at - '0')) / 10) return DECLINED;
         integer.magnitude = integer.magnitude * 10 + (*at - '0');
     }
@@ -37,7 +40,7 @@ JSValue read_integer(const Plan *plan, Input *input, bool is_quoted) {
 }
 
 // Reads a value whose JSON is a string without escapes.
-static JSValue read_formatted(const Plan *plan, Input *input) {
+__attribute__((noinline)) static JSValue read_formatted(const Plan *plan, Input *input) {
     const uint8_t *quote = skip(input, '"') ? memchr(input->at, '"', input->end - input->at) : NULL;
     if (!quote) return DECLINED;
     Bytes text = {(uint8_t *)input->at, quote - input->at};
@@ -51,7 +54,7 @@ static JSValue read_formatted(const Plan *plan, Input *input) {
 }
 
 // Reads a list or a tuple. The first items wait on the stack, so that a short array is allocated once.
-static JSValue read_array(const Plan *plan, Input *input) {
+__attribute__((noinline)) static JSValue read_array(const Plan *plan, Input *input) {
     JSValue first[FIELDS_MAX];
     uint32_t count = 0;
     bool is_tuple = plan->kind == TUPLE;
@@ -73,10 +76,12 @@ static JSValue read_array(const Plan *plan, Input *input) {
 // Reads a field, or takes it for absent. If it only comes later, the record does not end, and is declined.
 static JSValue read_field(const Member *field, Input *input, bool is_first) {
     const uint8_t *start = input->at;
-    if (is_first || skip(input, ',')) {
-        bool is_found = skip_name(input, field->name) ||
-                        (input->is_row && field->former_name.len > 0 && skip_name(input, field->former_name));
-        if (is_found) return skip(input, ':') ? read_value(field->plan, input) : DECLINED;
+    if (skip_bytes(input, field->label.ptr + is_first, field->label.len - is_first)) {
+        return read_value(field->plan, input);
+    }
+    if (input->is_row && field->former_name.len > 0 && (is_first || skip(input, ','))) {
+        if (skip_name(input, field->former_name))
+            return skip(input, ':') ? read_value(field->plan, input) : DECLINED;
     }
     input->at = start;
     Bytes json = field->default_json;
@@ -86,7 +91,8 @@ static JSValue read_field(const Member *field, Input *input, bool is_first) {
     return field->plan->kind == OPTION ? JS_UNDEFINED : DECLINED;
 }
 
-static JSValue read_record(const Plan *plan, Input *input) {
+// Its array would enlarge the frame of `read_value`, which most values only pass through.
+__attribute__((noinline)) static JSValue read_record(const Plan *plan, Input *input) {
     JSValue values[FIELDS_MAX];
     if (!skip(input, '{')) return DECLINED;
     const uint8_t *start = input->at;
@@ -100,14 +106,13 @@ static JSValue read_record(const Plan *plan, Input *input) {
     if (!skip(input, '}')) return decline(values, plan->count);
     JSValue record = new_like(js, leading == 0 ? models.object : plan->members[leading - 1].model, values);
     for (uint32_t at = leading; at < plan->count; at++) {
-        if (JS_IsUndefined(values[at])) continue;
-        if (JS_DefinePropertyValue(js, record, plan->members[at].key, values[at], JS_PROP_C_W_E) < 0) abort();
+        if (!JS_IsUndefined(values[at])) add_field(js, record, plan->members[at].key, values[at]);
     }
     return record;
 }
 
 // Reads an enum, a variant or a result.
-static JSValue read_case(const Plan *plan, Input *input) {
+__attribute__((noinline)) static JSValue read_case(const Plan *plan, Input *input) {
     bool is_bare = plan->kind == ENUM || !skip(input, '{');
     const Member *member = plan->members, *end = member + plan->count;
     while (member < end && !skip_name(input, member->name)) member++;

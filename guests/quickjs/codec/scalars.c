@@ -21,6 +21,10 @@ bool float_of(JSValue value, double *number) {
 }
 
 bool integer_of(const Plan *plan, JSValue value, Integer *integer) {
+    if (JS_VALUE_GET_TAG(value) == JS_TAG_INT && JS_VALUE_GET_INT(value) >= 0) {
+        *integer = (Integer){JS_VALUE_GET_INT(value), false};
+        return integer->magnitude <= plan->above_max;
+    }
     if (plan->is_big && big_integer_of(value, integer)) return is_in_range(plan, *integer);
     double number;
     if (!float_of(value, &number) || !(fabs(number) <= SAFE_INTEGER_MAX)) return false;
@@ -39,9 +43,20 @@ JSValue new_integer(const Plan *plan, Integer integer) {
 
 // Writes a number with at least `width` digits.
 void put_digits(uint64_t number, int width) {
-    uint8_t digits[20], *end = digits + sizeof digits, *at = end;
-    for (; number > 0 || end - at < width; number /= 10) *--at = '0' + number % 10;
-    put_bytes(at, end - at);
+    int count = 1;
+    for (uint64_t rest = number; rest >= 10; rest /= 10) count++;
+    if (count < width) count = width;
+    uint8_t *start = reserve(count);
+    buffer.at = start + count;
+    for (uint8_t *at = buffer.at; at > start; number /= 10) *--at = '0' + number % 10;
+}
+
+// Writes a number below 100 and the character after it, and returns their end.
+static inline uint8_t *write_pair(uint8_t *to, uint32_t number, uint8_t next) {
+    to[0] = '0' + number / 10;
+    to[1] = '0' + number % 10;
+    to[2] = next;
+    return to + 3;
 }
 
 // Returns the number in `count` digits, or -1.
@@ -76,11 +91,10 @@ bool put_date(int64_t days) {
     int era = (days + EPOCH_DAY) / DAYS_OF_400_YEARS, day = (days + EPOCH_DAY) % DAYS_OF_400_YEARS;
     int year = (day - day / 1460 + day / 36524 - day / 146096) / 365;
     int day_of_year = day - (year * 365 + year / 4 - year / 100), month = (5 * day_of_year + 2) / 153;
-    put_digits(era * 400 + year + (month >= 10), 4);
-    put_byte('-');
-    put_digits((month + 2) % 12 + 1, 2);
-    put_byte('-');
-    put_digits(day_of_year - (153 * month + 2) / 5 + 1, 2);
+    year += era * 400 + (month >= 10);
+    uint8_t *to = write_pair(reserve(11), year / 100, 0) - 1;
+    to = write_pair(write_pair(to, year % 100, '-'), (month + 2) % 12 + 1, '-');
+    buffer.at = write_pair(to, day_of_year - (153 * month + 2) / 5 + 1, 0) - 1;
     return true;
 }
 
@@ -102,10 +116,9 @@ void put_timestamp(int64_t time_us) {
     int64_t days = floored(time_us, DAY_US), rest_us = time_us - days * DAY_US;
     int second = rest_us / 1000000, fraction = rest_us % 1000000;
     put_date(days);
-    for (int unit = 3600; unit > 0; unit /= 60) {
-        put_byte(unit == 3600 ? 'T' : ':');
-        put_digits(second / unit % 60, 2);
-    }
+    put_byte('T');
+    uint8_t *to = write_pair(write_pair(reserve(9), second / 3600, ':'), second / 60 % 60, ':');
+    buffer.at = write_pair(to, second % 60, 0) - 1;
     if (fraction > 0) {
         put_byte('.');
         if (fraction % 1000 == 0) put_digits(fraction / 1000, 3);

@@ -2,6 +2,10 @@
 
 #include "codec.h"
 
+#ifdef __wasm_simd128__
+#include <wasm_simd128.h>
+#endif
+
 // A buffer above this size is freed after its call.
 #define KEPT_BYTES_MAX (64 << 10)
 // Room is reserved for this many characters at a time.
@@ -30,6 +34,19 @@ void reset_buffer(void) {
 
 // Returns the end of the plain characters at `at`.
 static inline const uint8_t *skip_plain(const uint8_t *at, const uint8_t *end) {
+#ifdef __wasm_simd128__
+    // The last vector overlaps the one before it.
+    for (const uint8_t *last = end - 16; at <= last; at = at + 16 < last ? at + 16 : last) {
+        v128_t bytes = wasm_v128_load(at);
+        // As signed bytes, those above ASCII are below the space too.
+        v128_t quotes = wasm_i8x16_eq(bytes, wasm_i8x16_splat('"'));
+        v128_t backslashes = wasm_i8x16_eq(bytes, wasm_i8x16_splat('\\'));
+        uint32_t others =
+            wasm_i8x16_bitmask(wasm_i8x16_lt(bytes, wasm_i8x16_splat(' ')) | quotes | backslashes);
+        if (others) return at + __builtin_ctz(others);
+        if (at == last) return end;
+    }
+#endif
     for (uint64_t word; end - at >= 8; at += 8) {
         memcpy(&word, at, 8);
         // A subtraction sets a byte's top bit if it borrows. That can only mislead about later bytes.

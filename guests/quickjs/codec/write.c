@@ -3,12 +3,10 @@
 #include "codec.h"
 
 // Writes a separator, a name in quotes, and a colon.
-static inline void put_label(uint8_t separator, Bytes name) {
-    uint8_t *to = reserve(name.len + 4);
-    to[0] = separator;
-    to[1] = '"';
-    if (name.len > 0) memcpy(to + 2, name.ptr, name.len);
-    buffer.at = (uint8_t *)memcpy(to + 2 + name.len, "\":", 2) + 2;
+static inline void put_label(uint8_t separator, const Member *member) {
+    uint8_t *to = memcpy(reserve(member->label.len), member->label.ptr, member->label.len);
+    *to = separator;
+    buffer.at = to + member->label.len;
 }
 
 bool put_integer(const Plan *plan, JSValue value, bool is_quoted) {
@@ -22,13 +20,11 @@ bool put_integer(const Plan *plan, JSValue value, bool is_quoted) {
 }
 
 // Writes a value whose JSON is a string, without the quotes.
-static bool put_unquoted(const Plan *plan, JSValue value) {
+__attribute__((noinline)) static bool put_unquoted(const Plan *plan, JSValue value) {
     Bytes text;
     int64_t time;
     const Member *member;
     switch (plan->kind) {
-    case STRING:
-        return put_text(value, AS_JSON);
     case BASE64:
         if (!is_bytes(value)) return false;
         put_base64(bytes_of(value));
@@ -58,7 +54,7 @@ static bool put_unquoted(const Plan *plan, JSValue value) {
 }
 
 // Writes a list or a tuple.
-static bool put_array(const Plan *plan, JSValue value) {
+__attribute__((noinline)) static bool put_array(const Plan *plan, JSValue value) {
     const JSValue *items;
     uint32_t count;
     bool is_tuple = plan->kind == TUPLE;
@@ -70,49 +66,66 @@ static bool put_array(const Plan *plan, JSValue value) {
     return count == 0 ? put_word("[]") : put_word("]");
 }
 
-// The properties of a plain object, and how many of them were found.
-typedef struct {
-    JSValue object;
-    int count, found;
-} Properties;
-
-// Borrows a property, or returns `undefined`. Properties are usually in the order of the search.
-static inline JSValue find(Properties *properties, JSAtom key) {
-    JSValue value;
-    for (int tried = 0; tried < properties->count; tried++) {
-        int at = (properties->found + tried) % properties->count;
-        if (property_at(properties->object, at, &value) != key) continue;
-        properties->found++;
-        return value;
+// Borrows the fields of a plain object, with `undefined` for an absent one. Returns the number of its other
+// properties, or -1 for any other value, and if it has a getter.
+int gather_fields(const Plan *plan, JSValue record, JSValue *values) {
+    int count = property_count(record, models.object), at = 0, others = 0;
+    // Properties are usually in the order of the fields, some of which may be absent.
+    for (uint32_t field = 0; field < plan->count; field++) {
+        JSValue value;
+        bool is_next = at < count && property_at(record, at, &value) == plan->members[field].key;
+        values[field] = is_next ? value : JS_UNDEFINED;
+        at += is_next;
     }
-    return JS_UNDEFINED;
+    for (; at < count; at++) {
+        JSValue value;
+        JSAtom key = property_at(record, at, &value);
+        if (key == JS_ATOM_NULL) return -1;
+        uint32_t field = 0;
+        while (field < plan->count && plan->members[field].key != key) field++;
+        if (field < plan->count) values[field] = value;
+        else others++;
+    }
+    return count < 0 ? -1 : others;
 }
 
-static bool put_record(const Plan *plan, JSValue record) {
-    Properties properties = {record, property_count(record, models.object), 0};
+__attribute__((noinline)) static bool put_record(const Plan *plan, JSValue record) {
+    JSValue gathered[FIELDS_MAX];
+    const JSValue *value = values_like(record, plan->model);
+    if (!value && gather_fields(plan, record, gathered) != 0) return false;
+    if (!value) value = gathered;
     uint8_t separator = '{';
-    for (const Member *field = plan->members; field < plan->members + plan->count; field++) {
-        JSValue value = find(&properties, field->key);
-        if (field->plan->kind == OPTION && is_none(value)) continue;
-        put_label(separator, field->name);
+    for (const Member *field = plan->members; field < plan->members + plan->count; field++, value++) {
+        if (field->plan->kind == OPTION && is_none(*value)) continue;
+        put_label(separator, field);
         separator = ',';
-        if (!put_value(field->plan, value)) return false;
+        if (!put_value(field->plan, *value)) return false;
     }
-    return properties.found == properties.count && (separator == '{' ? put_word("{}") : put_word("}"));
+    return separator == '{' ? put_word("{}") : put_word("}");
+}
+
+// Returns the case of a variant or a result, and borrows its value. Returns NULL unless the object is plain.
+const Member *case_of(const Plan *plan, JSValue object, JSValue *value) {
+    JSValue tag = *value = JS_UNDEFINED, found;
+    for (int at = property_count(object, models.object); at-- > 0;) {
+        JSAtom key = property_at(object, at, &found);
+        if (key != models.tag && key != models.value) return NULL;
+        *(key == models.tag ? &tag : value) = found;
+    }
+    return member_by_tag(plan, tag);
 }
 
 // Writes a variant or a result.
-static bool put_case(const Plan *plan, JSValue object) {
-    Properties properties = {object, property_count(object, models.object), 0};
-    const Member *member = member_by_tag(plan, find(&properties, models.tag));
-    JSValue value = find(&properties, models.value);
-    if (!member || properties.found != properties.count) return false;
+__attribute__((noinline)) static bool put_case(const Plan *plan, JSValue object) {
+    JSValue value;
+    const Member *member = case_of(plan, object, &value);
+    if (!member) return false;
     if (member->plan->kind == NONE && plan->kind != RESULT) {
         put_byte('"');
         put_bytes(member->name.ptr, member->name.len);
         return is_none(value) && put_word("\"");
     }
-    put_label('{', member->name);
+    put_label('{', member);
     return put_value(member->plan, value) && put_word("}");
 }
 
@@ -127,6 +140,8 @@ bool put_value(const Plan *plan, JSValue value) {
     case FLOAT:
     case FLOAT32:
         return put_float(plan, value);
+    case STRING:
+        return put_word("\"") && put_text(value, AS_JSON) && put_word("\"");
     case OPTION:
         return is_none(value) ? put_word("null") : put_value(plan->members[0].plan, value);
     case LIST:

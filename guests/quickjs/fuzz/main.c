@@ -1,4 +1,4 @@
-// Runs the script on standard input with the codec, as a native program for the sanitizers.
+// Runs the script on standard input with the codec and the tables, as a native program for the sanitizers.
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -30,7 +30,7 @@ int main(void) {
     js = JS_NewContext(JS_NewRuntime());
     JS_SetMaxStackSize(JS_GetRuntime(js), 4 << 20);
     JS_SetPropertyFunctionList(js, JS_GetGlobalObject(js), GLOBALS, COUNT(GLOBALS));
-    add_codec();
+    add_tables(add_codec());
     JSValue result = JS_Eval(js, script, length, "script", JS_EVAL_TYPE_GLOBAL | JS_EVAL_FLAG_STRICT);
     JSValue shown = JS_IsException(result) ? JS_GetException(js) : result;
     Bytes text = utf8_of(shown);

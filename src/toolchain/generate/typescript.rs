@@ -57,6 +57,7 @@ macro_rules! project {
             library!("replay.js"),
             library!("rows.js"),
             library!("signature.js"),
+            library!("snapshots.js"),
             library!("table.js"),
             library!("testing.js"),
             library!("wit.js"),

@@ -302,7 +302,7 @@ function compareType(type, check) {
 }
 
 /** The first run creates the engine's lazy objects, so only a second one shows a leak. */
-export function compareWithoutLeaks(seed, count, countAllocations) {
+export function withoutLeaks(compare, seed, count, countAllocations) {
   const counts = compare(seed, count);
   const before = countAllocations();
   compare(seed, count);

@@ -14,16 +14,46 @@ const path = (/** @type {string} */ name) => fileURLToPath(new URL(name, import.
 
 const module = new WebAssembly.Module(readFileSync(path("../../../../guests/quickjs/quickjs.wasm")));
 const bytesAt = (at = 0, length = 0) => Buffer.from(engine.memory.buffer, at, length);
+const keyAt = (at = 0, length = 0) => bytesAt(at, length).toString("hex");
+const setWords = (at = 0, words = [0]) => new Uint32Array(engine.memory.buffer, at, words.length).set(words);
+/** @type {Map<string, Buffer>} */
 const rows = new Map();
+
+/**
+ * Copies bytes into the engine, and returns their address and length.
+ * @param {Buffer} bytes
+ */
+function give(bytes) {
+  const at = engine.cabi_realloc(0, 0, 1, bytes.length);
+  bytes.copy(bytesAt(at, bytes.length));
+  return [at, bytes.length];
+}
+
+/** @type {(start: string, end: string) => [string, Buffer][]} */
+const rowsIn = (start, end) =>
+  [...rows].filter(([key]) => start <= key && key < end).sort(([one], [other]) => (one < other ? -1 : 1));
+
 /** @type {Record<string | symbol, (...words: number[]) => unknown>} */
 const store = {
   set: (key, keyLength, value, length) =>
-    rows.set(bytesAt(key, keyLength).toString("hex"), Buffer.from(bytesAt(value, length))),
+    rows.set(keyAt(key, keyLength), Buffer.from(bytesAt(value, length))),
+  delete: (key, length) => rows.delete(keyAt(key, length)),
+  "delete-span"(start, startLength, _, end, endLength) {
+    for (const [key] of rowsIn(keyAt(start, startLength), keyAt(end, endLength))) rows.delete(key);
+  },
   get(key, keyLength, result) {
-    const row = rows.get(bytesAt(key, keyLength).toString("hex"));
-    const at = row && engine.cabi_realloc(0, 0, 1, row.length);
-    row?.copy(bytesAt(at, row.length));
-    new Uint32Array(engine.memory.buffer, result, 3).set(row ? [1, at, row.length] : [0]);
+    const row = rows.get(keyAt(key, keyLength));
+    setWords(result, row ? [1, ...give(row)] : [0]);
+  },
+  scan(start, startLength, _, end, endLength, limit, isBackward, result) {
+    const all = rowsIn(keyAt(start, startLength), keyAt(end, endLength));
+    let bytes = 0;
+    const words = (isBackward ? all.reverse() : all).slice(0, limit).flatMap(([key, row]) => {
+      if (bytes >= 1 << 20) return [];
+      bytes += key.length / 2 + row.length;
+      return [...give(Buffer.from(key, "hex")), ...give(row)];
+    });
+    setWords(result, [give(Buffer.from(Uint32Array.from(words).buffer))[0], words.length / 4]);
   },
 };
 /** The engine itself reads the clock and random bytes, which stay 0. */
@@ -109,6 +139,10 @@ test("the engine's codec agrees with the general one", () => {
 
 test("the engine reads the row of a current entry, and declines a stale one", () => {
   assert.equal(query("compareEntries()"), "120");
+});
+
+test("the engine's tables give the same results, rows and errors as the library's", () => {
+  assert.equal(query(`compareTables(${seed}, ${count})`), "accepted,already has,not stored,read twice");
 });
 
 test("the objects of the top level can change, and outlive collections of garbage", () => {

@@ -7,8 +7,9 @@ import { guardIntl } from "../../../../src/toolchain/javascript/scripts/guest/in
 import { play } from "./cases.js";
 import { compare } from "./codecs.js";
 import { compareEntries } from "./entries.js";
+import { compareTables } from "./tables.js";
 
-Object.assign(globalThis, { compareEntries, frozen: { list: [{ number: 1 }] } });
+Object.assign(globalThis, { compareEntries, compareTables, frozen: { list: [{ number: 1 }] } });
 
 /** @type {(position: unknown, request: Uint8Array) => string} */
 function query(_, request) {

@@ -34,12 +34,17 @@ function guard(target, name, call) {
 
 function guardClock() {
   guard(Date, "now", "Date.now()");
+  // For QuickJS, `Date` is a proxy already, and each proxy costs more fuel than the date.
+  const PlainDate = /** @type {DateConstructor} */ (Date.prototype.constructor);
+  /** @type {DateConstructor} */
   const guarded = new Proxy(Date, {
     apply(target) {
       refuseAtImport("Date()");
       return target();
     },
     construct(target, values, derived) {
+      const isTime = values.length === 1 && typeof values[0] === "number";
+      if (isTime && derived === guarded) return new PlainDate(values[0]);
       if (values.length === 0) refuseAtImport("new Date()");
       return Reflect.construct(target, values, derived);
     },

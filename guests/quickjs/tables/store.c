@@ -1,6 +1,6 @@
 // The store and the events for the library of typed machines, with bytes in the form that the codec uses.
 
-#include "codec/codec.h"
+#include "tables.h"
 
 typedef enum { GET, DELETE, SET, DELETE_SPAN, SCAN, EMIT } Operation;
 
@@ -94,7 +94,7 @@ static JSValue new_entry_reader(JSContext *, JSValue, int, JSValue *arguments) {
     return JS_NewCFunctionData(js, read_entry, 1, 0, READER_PARTS, arguments);
 }
 
-void add_rows(JSValue codec) {
+void add_tables(JSValue codec) {
     static const JSCFunctionListEntry STORE[] = {
         JS_CFUNC_MAGIC_DEF("get", 1, perform, GET),
         JS_CFUNC_MAGIC_DEF("delete", 1, perform, DELETE),
@@ -106,4 +106,6 @@ void add_rows(JSValue codec) {
     JS_SetPropertyStr(js, codec, "store", new_namespace(STORE, COUNT(STORE)));
     JS_SetPropertyStr(js, codec, "events", new_namespace(EVENTS, COUNT(EVENTS)));
     JS_SetPropertyStr(js, codec, "entryReader", JS_NewCFunction(js, new_entry_reader, "", READER_PARTS));
+    add_changes(codec);
+    add_methods(codec);
 }
