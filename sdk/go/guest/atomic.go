@@ -21,7 +21,7 @@ func Atomic[F any](ctx *Context, f func() *F) *F {
 			j.rollBack(effects)
 			j.formerBytes = formerBytes
 			ctx.loans.forgetAfter(loans)
-			ctx.writes++
+			ctx.countWrite(nil)
 		} else if j.depth == 0 {
 			j.commit()
 		}

@@ -13,10 +13,11 @@ import (
 type View struct {
 	host  Host
 	input Input
-	// writes counts the changes of tables, so that iterators notice them.
-	writes  int
-	loans   loans
-	journal journal
+	// writes counts the changes of tables, so that iterators notice them. writtenKeys has the keys of the last ones.
+	writes      int
+	writtenKeys [4][]byte
+	loans       loans
+	journal     journal
 	// raised is the refusal that is unwinding the machine's function.
 	raised error
 	// isOperator is set during a call by `statehouse table`, and skipsIndexes by WithoutIndexes.

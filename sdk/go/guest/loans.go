@@ -17,6 +17,9 @@ const (
 	loanBytesMax = 1 << 20
 )
 
+// unlistedMax limits the memory of an input that writes the same keys again and again.
+const unlistedMax = 1 << 16
+
 // Copy returns a deep copy of a row's value, which can be changed without being stored.
 func Copy[V any](value V) (copied V) {
 	json := must(wit.Append(nil, "value", reflect.ValueOf(&value).Elem()))
@@ -33,6 +36,13 @@ type loan struct {
 	table     *table
 	key, json []byte
 	value     reflect.Value
+	snapshot  wit.Snapshot
+}
+
+// settlement is a Set or a Delete, with the count of loans at that time.
+type settlement struct {
+	key   []byte
+	count int
 }
 
 // loans has the values that an input has read or stored.
@@ -42,46 +52,86 @@ type loans struct {
 	recent, changed []loan
 	// lastSet has each table's last stored value. Earlier ones may be buffers that the machine has filled again.
 	lastSet []loan
-	// written has the count of loans at each key's last Set or Delete.
-	written map[string]int
+	// written has the count of loans at each key's last Set or Delete, except for those in unlisted. A map costs much
+	// fuel, and only a changed row needs it.
+	written  map[string]int
+	unlisted []settlement
 }
 
-func (l *loans) read(row loan) {
+func (l *loans) read(row *loan) {
 	// The last row stays whatever its size, since many commands work on two.
 	for len(l.recent) >= loansMax || len(l.recent) > 1 && l.recentBytes > loanBytesMax {
-		oldest := l.recent[0]
-		l.recent[0] = loan{}
+		oldest := &l.recent[0]
 		l.recent, l.recentBytes = l.recent[1:], l.recentBytes-len(oldest.json)
 		if len(l.changed) == loansMax {
-			l.changed = slices.DeleteFunc(l.changed, l.isSettled)
+			l.changed = slices.DeleteFunc(l.changed, func(row loan) bool { return l.isSettled(&row) })
 			l.changed = l.changed[:min(len(l.changed), loansMax/2)]
 		}
-		if !l.isSettled(oldest) && oldest.isChanged() {
-			oldest.json, oldest.value = nil, reflect.Value{}
-			l.changed = append(l.changed, oldest)
+		if l.isLost(oldest) {
+			l.changed = append(l.changed, loan{number: oldest.number, table: oldest.table, key: oldest.key})
+		}
+		*oldest = loan{}
+	}
+	l.count++
+	row.number = l.count
+	l.recent, l.recentBytes = append(l.recent, *row), l.recentBytes+len(row.json)
+}
+
+// endLastSet ends the loan of a table's last stored value.
+func (l *loans) endLastSet(t *table) {
+	for at := range l.lastSet {
+		if l.lastSet[at].table.stored == t.stored {
+			last := len(l.lastSet) - 1
+			copy(l.lastSet[at:], l.lastSet[at+1:])
+			l.lastSet = l.lastSet[:last]
+			return
 		}
 	}
-	l.count++
-	row.number = l.count
-	l.recent, l.recentBytes = append(l.recent, row), l.recentBytes+len(row.json)
 }
 
-func (l *loans) set(row loan) {
-	l.settle(row.key)
+// set follows a stored value, after endLastSet and settle.
+func (l *loans) set(row *loan) {
 	l.count++
 	row.number = l.count
-	l.lastSet = append(slices.DeleteFunc(l.lastSet, func(other loan) bool { return other.table.stored == row.table.stored }), row)
+	l.lastSet = append(l.lastSet, *row)
 }
 
-// settle ends the loans of a key that is stored or deleted.
+// settle ends the loans of a key that is stored or deleted. Usually that is the last row that was read.
 func (l *loans) settle(key []byte) {
-	if l.written == nil {
-		l.written = map[string]int{}
+	if last := len(l.recent) - 1; last >= 0 && isSameKey(l.recent[last].key, key) {
+		l.recentBytes -= len(l.recent[last].json)
+		l.recent = l.recent[:last]
 	}
-	l.written[string(key)] = l.count
+	if len(l.recent)+len(l.changed)+len(l.lastSet) == 0 {
+		return
+	}
+	if l.unlisted = append(l.unlisted, settlement{key, l.count}); len(l.unlisted) == unlistedMax {
+		l.listWrites()
+	}
 }
 
-func (l *loans) isSettled(row loan) bool { return row.number <= l.written[string(row.key)] }
+func (l *loans) listWrites() {
+	if l.written == nil {
+		l.written = make(map[string]int, len(l.unlisted))
+	}
+	for _, write := range l.unlisted {
+		l.written[string(write.key)] = write.count
+	}
+	l.unlisted = l.unlisted[:0]
+}
+
+func (l *loans) isSettled(row *loan) bool {
+	l.listWrites()
+	return row.number <= l.written[string(row.key)]
+}
+
+// isLost reports whether a row was changed, and not stored afterwards.
+func (l *loans) isLost(row *loan) bool {
+	if !row.value.IsValid() {
+		return !l.isSettled(row)
+	}
+	return !row.snapshot.IsCurrent() && !l.isSettled(row) && row.hasOtherJSON()
+}
 
 // forgetAfter ends the loans of a call that was undone.
 func (l *loans) forgetAfter(count int) {
@@ -108,8 +158,8 @@ func (l *loans) check() {
 		return
 	}
 	for _, rows := range [...][]loan{l.changed, l.recent, l.lastSet} {
-		for _, row := range rows {
-			if !l.isSettled(row) && row.isChanged() {
+		for at := range rows {
+			if row := &rows[at]; l.isLost(row) {
 				panic("table " + row.table.name + ": the row " + row.table.showKey(row.key) + " was changed in " +
 					"place, but not stored: call Set afterwards, or change a guest.Copy if the table should not change")
 			}
@@ -117,10 +167,7 @@ func (l *loans) check() {
 	}
 }
 
-func (row loan) isChanged() bool {
-	if !row.value.IsValid() {
-		return true
-	}
+func (row *loan) hasOtherJSON() bool {
 	json, err := wit.Append(slices.Grow(takeBuffer(), len(row.json)), "value", row.value)
 	if json = keep(json); err != nil || bytes.Equal(json, row.json) {
 		return err != nil

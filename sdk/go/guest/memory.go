@@ -8,7 +8,8 @@ import (
 )
 
 const (
-	blockBytes = 8 << 10
+	blockBytes         = 8 << 10
+	variableBlockBytes = 1 << 10
 	// bufferBytesMin is the least room of a buffer.
 	bufferBytesMin = 256
 )
@@ -33,6 +34,19 @@ func keep(buffer []byte) []byte {
 		spare = buffer[len(buffer):]
 	}
 	return buffer[:len(buffer):len(buffer)]
+}
+
+// takeVariable returns a new variable. In a component, it comes from the unused rest of a block.
+func takeVariable[V any](spare *[]V) *V {
+	if runtime.GOARCH != "wasm" {
+		return new(V)
+	}
+	if len(*spare) == 0 {
+		*spare = make([]V, 1+variableBlockBytes/(1+reflect.TypeFor[V]().Size()))
+	}
+	variable := &(*spare)[0]
+	*spare = (*spare)[1:]
+	return variable
 }
 
 // prepareQuery comes from `statehouse module build`, at the time 0. The build then saves the memory in the component.

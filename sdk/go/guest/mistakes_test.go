@@ -11,6 +11,7 @@ import (
 
 	"statehouse.invalid/sdk/guest"
 	"statehouse.invalid/sdk/guest/guesttest"
+	"statehouse.invalid/sdk/wit"
 )
 
 // apply runs a function as a command.
@@ -94,6 +95,8 @@ func TestARowThatIsChangedInPlaceMustBeStored(t *testing.T) {
 		"lost-in-page":   func(ctx *guest.Context) { change(rows.Page(ctx, nil, 5)[1].Value) },
 		"lost-early":     func(ctx *guest.Context) { change(get(ctx)); rows.Page(ctx, nil, 2000) },
 		"stored-late":    func(ctx *guest.Context) { row := change(get(ctx)); rows.Page(ctx, nil, 2000); rows.Set(ctx, 1, row) },
+		"stored-second":  func(ctx *guest.Context) { row := change(get(ctx)); rows.Get(ctx, 2); rows.Set(ctx, 1, row) },
+		"lost-on-reread": func(ctx *guest.Context) { rows.Get(ctx, 2); rows.Set(ctx, 1, get(ctx)); change(get(ctx)) },
 		"moved":          func(ctx *guest.Context) { rows.Set(ctx, 2, change(get(ctx))); rows.Delete(ctx, 1) },
 		"reused":         func(ctx *guest.Context) { row := get(ctx); rows.Set(ctx, 1, row); rows.Set(ctx, 2, change(row)) },
 		"copied":         func(ctx *guest.Context) { change(guest.Copy(get(ctx))) },
@@ -105,6 +108,34 @@ func TestARowThatIsChangedInPlaceMustBeStored(t *testing.T) {
 			wantError(t, err, "table rows: the row 1 was changed in place", "guest.Copy")
 		} else if err != nil {
 			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+func TestALoopSeesTheWritesAheadOfIt(t *testing.T) {
+	for _, isReverse := range []bool{false, true} {
+		for others := range uint32(7) {
+			guest.Reset()
+			rows := guest.NewTable[uint32, int]("rows")
+			host := guesttest.New(t)
+			fill(host, rows, 10, 13, 0)
+			var seen []uint32
+			err := apply(host, "loop", func(ctx *guest.Context) {
+				for key, value := range rows.Scan(ctx, guest.Range[uint32]{End: wit.Some[uint32](50), Reverse: isReverse}) {
+					seen = append(seen, key+uint32(value))
+					if rows.Set(ctx, key, 7); key == 11 {
+						rows.Set(ctx, 5, 100)
+						rows.Set(ctx, 20, 100)
+					}
+					for other := range others {
+						rows.Set(ctx, 50+other, 0)
+					}
+				}
+			})
+			want := map[bool][]uint32{false: {10, 11, 12, 120}, true: {12, 11, 10, 105}}[isReverse]
+			if err != nil || !slices.Equal(seen, want) {
+				t.Errorf("with %d other writes: saw %v, want %v: %v", others, seen, want, err)
+			}
 		}
 	}
 }

@@ -14,6 +14,9 @@ const (
 	scanRowsMax   = 1024
 )
 
+// scanBytes is the size at which the host ends a scan before its limit.
+const scanBytes = 1 << 20
+
 // scanner reads the rows from start up to end. Each step sees the store as it is then.
 type scanner struct {
 	view       *View
@@ -25,17 +28,42 @@ type scanner struct {
 	ahead  []Pair
 	last   []byte
 	writes int
+	// isLastPage is set if the span has no rows after those.
+	isLastPage bool
 }
 
 func (s *scanner) next() (row Pair, ok bool) {
-	if len(s.ahead) == 0 || s.writes != s.view.writes {
-		if s.fetch(); len(s.ahead) == 0 {
-			return row, false
-		}
+	if s.writes != s.view.writes && s.last != nil && s.isUnaffected() {
+		s.writes = s.view.writes
+	}
+	if len(s.ahead) == 0 && !s.isLastPage || s.writes != s.view.writes {
+		s.fetch()
+	}
+	if len(s.ahead) == 0 {
+		return row, false
 	}
 	row, s.ahead = s.ahead[0], s.ahead[1:]
 	s.last = row.Key
 	return row, true
+}
+
+// isUnaffected reports whether the writes since the last request lie outside the rest of the span.
+func (s *scanner) isUnaffected() bool {
+	keys := &s.view.writtenKeys
+	if s.view.writes-s.writes > len(keys) {
+		return false
+	}
+	for count := s.writes; count < s.view.writes; count++ {
+		switch key := keys[count%len(keys)]; {
+		case key == nil:
+			return false
+		case isSameKey(key, s.last):
+		case s.isReverse && bytes.Compare(key, s.last) < 0 && bytes.Compare(key, s.start) >= 0,
+			!s.isReverse && bytes.Compare(key, s.last) > 0 && bytes.Compare(key, s.end) < 0:
+			return false
+		}
+	}
+	return true
 }
 
 func (s *scanner) fetch() {
@@ -49,6 +77,11 @@ func (s *scanner) fetch() {
 	if s.ahead, s.writes = nil, s.view.writes; bytes.Compare(start, end) < 0 {
 		s.ahead = s.view.host.Scan(start, end, uint32(s.limit), s.isReverse)
 	}
+	size := 0
+	for at := 0; at < len(s.ahead) && len(s.ahead) < s.limit; at++ {
+		size += len(s.ahead[at].Key) + len(s.ahead[at].Value)
+	}
+	s.isLastPage = len(s.ahead) < s.limit && size < scanBytes
 	s.limit = min(2*s.limit, scanRowsMax)
 }
 
@@ -59,6 +92,20 @@ func (s *scanner) skipThrough(key []byte) {
 	} else {
 		s.start = greater(s.start, successor(key))
 	}
+}
+
+// isSameKey compares words, and from the end, where keys differ. In WebAssembly, bytes.Equal takes a step for each byte.
+func isSameKey(a, b []byte) bool {
+	if len(a) != len(b) {
+		return false
+	}
+	end := len(a)
+	for ; end >= 8; end -= 8 {
+		if [8]byte(a[end-8:]) != [8]byte(b[end-8:]) {
+			return false
+		}
+	}
+	return string(a[:end]) == string(b[:end])
 }
 
 func lesser(a, b []byte) []byte  { return slices.MinFunc([][]byte{a, b}, bytes.Compare) }
@@ -77,9 +124,15 @@ func prefixEnd(prefix []byte) []byte {
 	return end
 }
 
+// countWrite lets loops notice a write. The key is nil if several may have changed.
+func (c *Context) countWrite(key []byte) {
+	c.writtenKeys[c.writes%len(c.writtenKeys)] = key
+	c.writes++
+}
+
 // write sets a key, or deletes it if the value is nil.
 func (c *Context) write(key, value []byte) {
-	if c.writes++; c.journal.isRecording() {
+	if c.countWrite(key); c.journal.isRecording() {
 		former, existed := c.peek(key)
 		c.keepFormer(key, former, existed)
 	}
@@ -102,7 +155,7 @@ func (c *Context) deleteSpan(start, end []byte) {
 		row, ok := rows.next()
 		isKept = ok && c.keepFormer(row.Key, row.Value, true)
 	}
-	c.writes++
+	c.countWrite(nil)
 	spans.DeleteSpan(start, end)
 }
 

@@ -25,6 +25,8 @@ type typedTable[K, V any] struct {
 	version *tableVersion
 	keys    wit.Codec[K]
 	values  wit.Codec[V]
+	// spare has variables for the values of loans.
+	spare []V
 }
 
 // NewTable declares a table. Its name is a part of each row's key in the store.
@@ -104,7 +106,11 @@ func (t Table[K, V]) Set(ctx *Context, key K, value V) {
 		ctx.write(stored, row)
 	}
 	if t.values.HasReferences() {
-		ctx.loans.set(t.loan(stored, row[len(tag):], value))
+		ctx.loans.endLastSet(t.table)
+		ctx.loans.settle(stored)
+		if held := (loan{key: stored, json: row[len(tag):]}); t.lend(&held, &value) {
+			ctx.loans.set(&held)
+		}
 	}
 }
 
@@ -165,8 +171,15 @@ func (t Table[K, V]) Count(from Reader) uint64 {
 	return count
 }
 
-func (t Table[K, V]) loan(key, json []byte, value V) loan {
-	return loan{table: t.table, key: key, json: json, value: reflect.ValueOf(&value).Elem()}
+// lend completes the loan of a value, and reports whether the value needs one.
+func (t Table[K, V]) lend(row *loan, value *V) bool {
+	if row.snapshot = t.values.Snapshot(value); row.snapshot.IsEmpty() {
+		return false
+	}
+	copied := takeVariable(&t.spare)
+	*copied = *value
+	row.table, row.value = t.table, reflect.ValueOf(copied).Elem()
+	return true
 }
 
 // Range selects rows. The zero value selects all, and every field that is set narrows the selection.
@@ -255,7 +268,9 @@ func (t Table[K, V]) read(view *View, row Pair) (value V) {
 		t.table.check(errors.New(err.Error() + " (the key is " + t.table.showKey(row.Key) + ")"))
 	}
 	if view.input.Kind != InputQuery && t.values.HasReferences() {
-		view.loans.read(t.loan(row.Key, json, value))
+		if held := (loan{key: row.Key, json: json}); t.lend(&held, &value) {
+			view.loans.read(&held)
+		}
 	}
 	return value
 }

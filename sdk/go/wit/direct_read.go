@@ -6,12 +6,16 @@ package wit
 import (
 	"reflect"
 	"strings"
+	"sync/atomic"
 	"time"
 	"unsafe"
 )
 
 // declined is beyond the end of any input, so every reader declines again when it gets that position.
 const declined = int(^uint(0) >> 2)
+
+// firstItemsMax is the most room that a list gets at first.
+const firstItemsMax = 16
 
 // shared returns bytes that no longer change as a string.
 func shared(data []byte) string { return unsafe.String(unsafe.SliceData(data), len(data)) }
@@ -216,15 +220,9 @@ func (p *plan) readList(json string, at int, list *slice) int {
 		list.data = unsafe.Pointer(new(struct{}))
 		return at + 2
 	}
-	var items reflect.Value
 	for before := byte('['); hasByte(json, at, before); before = ',' {
 		if list.length == list.capacity {
-			list.capacity += list.capacity/2 + 2
-			larger := reflect.MakeSlice(p.goType, list.capacity, list.capacity)
-			if list.length > 0 {
-				reflect.Copy(larger, items)
-			}
-			items, list.data = larger, larger.UnsafePointer()
+			p.grow(list)
 		}
 		at = p.item.read(json, at+1, unsafe.Add(list.data, uintptr(list.length)*p.item.size))
 		list.length++
@@ -232,7 +230,24 @@ func (p *plan) readList(json string, at int, list *slice) int {
 	if list.capacity = list.length; list.length == 0 {
 		return declined
 	}
+	atomic.StoreInt32(&p.lastLength, int32(min(list.length, firstItemsMax)))
 	return afterByte(json, at, ']')
+}
+
+// grow makes room for more items of a list. An allocation costs as much as clearing a thousand bytes.
+func (p *plan) grow(list *slice) {
+	list.capacity = max(list.capacity+list.capacity/2+2, int(atomic.LoadInt32(&p.lastLength)))
+	if p.item.kind == kindString {
+		texts := make([]string, list.capacity)
+		copy(texts, unsafe.Slice((*string)(list.data), list.length))
+		list.data = unsafe.Pointer(unsafe.SliceData(texts))
+		return
+	}
+	larger := reflect.MakeSlice(p.goType, list.capacity, list.capacity)
+	if list.length > 0 {
+		reflect.Copy(larger, reflect.SliceAt(p.item.goType, list.data, list.length))
+	}
+	list.data = larger.UnsafePointer()
 }
 
 func (p *plan) readCase(json string, at int, value unsafe.Pointer) int {

@@ -32,11 +32,15 @@ func wordAt[W uint32 | uint64](text string, at int) W {
 func plainEnd(text string, at int) int {
 	const ones = 0x0101010101010101
 	for at < len(text) {
-		if loadsWords && at+8 <= len(text) {
+		// The last word overlaps the one before it.
+		for last := len(text) - 8; loadsWords && at <= last; at = min(at+8, last) {
 			word := wordAt[uint64](text, at)
 			special := (word | (word - ' '*ones) | ((word ^ '"'*ones) - ones) | ((word ^ '\\'*ones) - ones)) & (0x80 * ones)
-			if at += bits.TrailingZeros64(special) / 8; special == 0 {
-				continue
+			if special != 0 {
+				at += bits.TrailingZeros64(special) >> 3
+				break
+			} else if at == last {
+				return len(text)
 			}
 		}
 		switch c := text[at]; {

@@ -55,6 +55,11 @@ type plan struct {
 	canBeKey      bool
 	// size is that of a variable.
 	size uintptr
+	// references has the slices and pointers within a variable, and texts the offsets of its strings.
+	references []reference
+	texts      []uintptr
+	// lastLength is that of the last list that was read. The next one is probably as long.
+	lastLength int32
 }
 
 // member is a field, a case, a flag, an item of a tuple or a side of a result.
@@ -108,6 +113,7 @@ func planInside(t reflect.Type, outer []reflect.Type) (*plan, error) {
 		return nil, err
 	}
 	p.canBeKey = p.isKey()
+	p.findReferences()
 	p.hasReferences = p.item != nil || p.kind == kindBytes || slices.ContainsFunc(p.members, func(m member) bool {
 		return m.plan != nil && (m.plan.hasReferences || p.kind == kindVariant || p.kind == kindResult)
 	})

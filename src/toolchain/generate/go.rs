@@ -75,6 +75,7 @@ pub(super) const PROJECT: &[File] = files! {
     "statehouse/wit/plan.go" <- "sdk-go/wit/plan.go",
     "statehouse/wit/reader.go" <- "sdk-go/wit/reader.go",
     "statehouse/wit/schema.go" <- "sdk-go/wit/schema.go",
+    "statehouse/wit/snapshot.go" <- "sdk-go/wit/snapshot.go",
     "statehouse/wit/wit.go" <- "sdk-go/wit/wit.go",
     "statehouse/guest/access.go" <- "sdk-go/guest/access.go",
     "statehouse/guest/atomic.go" <- "sdk-go/guest/atomic.go",
