@@ -78,13 +78,25 @@ class Copies:
         self._reads: dict[bytes, list[int]] = {}
         # When a row was last stored from a changed copy. That outdates its other copies.
         self._changed: dict[bytes, int] = {}
-        # When a row or a table's prefix last got an unrelated value, or none. That releases its copies.
+        # When a row last got an unrelated value, or none. That releases its copies.
         self._replaced: dict[bytes, int] = {}
+        # The same for all rows with a table's prefix.
+        self._cleared: dict[bytes, int] = {}
 
-    def note(
+    def note_read(self, key: object, stored: bytes, value: object, snapshot: Snapshot, size: int) -> None:
+        """Starts to track a value that was just decoded."""
+        if self.undo is not None or self.size > self._sweep_size:
+            return self._note(key, stored, value, snapshot, size, False)
+        self.size += (size := size + len(stored) + _OVERHEAD_BYTES)
+        self._read[identity := id(value)] = value, snapshot, snapshot(value), stored, self.time, key, size
+        if stored in self._reads:
+            self._reads[stored].append(identity)
+        else:
+            self._reads[stored] = [identity]
+
+    def _note(
         self, key: object, stored: bytes, value: object, snapshot: Snapshot, size: int, is_own: bool
     ) -> None:
-        """Starts to track a value."""
         if self.size > self._sweep_size:
             self._sweep()
         size += len(stored) + _OVERHEAD_BYTES
@@ -93,19 +105,43 @@ class Copies:
         copy = value, snapshot, snapshot(value), stored, self.time, key, size
         if not is_own and id(value) not in copies:
             self._reads.setdefault(stored, []).append(id(value))
-        if self.undo is None:
-            copies[id(value)] = copy
-        else:
-            self._put(copies, id(value), copy)
+        self._put(copies, id(value), copy)
 
     def note_default(self, key: object, stored: bytes, value: object, snapshot: Snapshot) -> None:
         if id(value) not in self._read and id(value) not in self._own:
-            self.note(key, stored, value, snapshot, 0, True)
+            self._note(key, stored, value, snapshot, 0, True)
 
     def note_store(self, key: object, stored: bytes, value: object, snapshot: Snapshot, size: int) -> None:
         """Raises `LostChangeError` if the value would overwrite the change of another copy."""
         identity = id(value)
-        self.time += 1
+        self.time = time = self.time + 1
+        # Most rows are stored once, from a new value or from a copy that was read. Calls cost much fuel.
+        if (
+            self.undo is None
+            and self.size <= self._sweep_size
+            and not (stored in self._changed or stored in self._replaced or self._cleared)
+            and identity not in self._own
+        ):
+            total = size + len(stored) + _OVERHEAD_BYTES
+            if identity in self._read:
+                _, _, before, source, _, _, _ = self._read[identity]
+                if source == stored and type(before) is not _Refused:
+                    if (now := snapshot(value)) != before:
+                        self._changed[stored] = time
+                    self.size += total
+                    self._read[identity] = value, snapshot, now, stored, time, key, total
+                    return
+            elif stored not in self._reads:
+                self._replaced[stored] = time
+                self.size += total
+                self._own[identity] = value, snapshot, snapshot(value), stored, time, key, total
+                return
+        self._note_any_store(key, stored, value, snapshot, size)
+
+    def _note_any_store(
+        self, key: object, stored: bytes, value: object, snapshot: Snapshot, size: int
+    ) -> None:
+        identity = id(value)
         is_read = identity in self._read and self._belongs_to(self._read[identity], stored)
         if is_read or (identity in self._own and self._belongs_to(self._own[identity], stored)):
             _, _, before, _, time, _, _ = (self._read if is_read else self._own)[identity]
@@ -129,7 +165,7 @@ class Copies:
                     self._keep_bypassed(stored, value, reads)
                 self._put(self._reads, stored, None)
             self._put(self._replaced, stored, self.time)
-        self.note(key, stored, value, snapshot, size, not is_read)
+        self._note(key, stored, value, snapshot, size, not is_read)
 
     def note_refusal(self, value: object) -> None:
         """Accepts that a value's change is not stored, since the program is told so."""
@@ -137,16 +173,27 @@ class Copies:
             if copy := copies.get(id(value)):
                 self._put(copies, id(value), (*copy[:2], _Refused(copy[2], copy[1](value)), *copy[3:]))
 
-    def note_delete(self, stored_or_prefix: bytes) -> None:
+    def note_delete(self, stored: bytes) -> None:
         if self.size:
             self.time += 1
-            self._put(self._replaced, stored_or_prefix, self.time)
+            self._put(self._replaced, stored, self.time)
+
+    def note_clear(self, prefix: bytes) -> None:
+        if self.size:
+            self.time += 1
+            self._put(self._cleared, prefix, self.time)
 
     def check(self) -> None:
         """Raises `LostChangeError` if a change has not been stored."""
         for copies in (self._read, self._own):
             for copy in copies.values():
-                if _has_changed(copy) and not self._is_released(copy):
+                # `_has_changed`, without the cost of calling it.
+                try:
+                    if copy[1](copy[0]) == copy[2]:
+                        continue
+                except (AttributeError, LookupError, TypeError):
+                    pass
+                if not self._is_released(copy):
                     _, _, _, stored, _, key, _ = copy
                     raise LostChangeError(
                         f"{_row_name(key, stored)} was changed in place and not stored afterwards: write "
@@ -178,12 +225,13 @@ class Copies:
                 self._put(self._read, id(copy[0]), (*copy[:4], self.time, *copy[5:]))
 
     def _belongs_to(self, copy: _Copy, stored: bytes) -> bool:
-        return copy[3] == stored and not (self._replaced and self._is_released(copy))
+        return copy[3] == stored and not self._is_released(copy)
 
     def _is_released(self, copy: _Copy) -> bool:
         _, _, _, stored, time, _, _ = copy
-        prefix = stored[: stored.index(0) + 1]
-        return time < self._replaced.get(stored, 0) or time < self._replaced.get(prefix, 0)
+        if time < self._replaced.get(stored, 0):
+            return True
+        return bool(self._cleared) and time < self._cleared.get(stored[: stored.index(0) + 1], 0)
 
     def _put(self, entries: dict[Any, Any], key: object, value: object) -> None:
         if self.undo is not None:

@@ -26,7 +26,7 @@ _TEXTS_MAX: Final = 1024
 
 _from_iso: Final = datetime.fromisoformat
 _texts: Final[dict[int, tuple[datetime, str]]] = {}
-"""The timestamps that were read last, with their texts. An entry keeps its key, the id, in use."""
+"""The timestamps that were read or written last, with their texts. An entry keeps its key, the id, in use."""
 
 
 class TimestampCodec(EverydayCodec):
@@ -70,10 +70,13 @@ class TimestampCodec(EverydayCodec):
         time, pair = self._in_utc(value), _DIGIT_PAIRS
         year, micro = time.year, time.microsecond
         fraction = f".{pair[micro // 10_000]}{pair[micro // 100 % 100]}{pair[micro % 100]}" if micro else ""
-        return (
-            f'"{pair[year // 100]}{pair[year % 100]}-{pair[time.month]}-{pair[time.day]}T'
-            f'{pair[time.hour]}:{pair[time.minute]}:{pair[time.second]}{fraction.removesuffix("000")}Z"'
+        text = (
+            f"{pair[year // 100]}{pair[year % 100]}-{pair[time.month]}-{pair[time.day]}T"
+            f"{pair[time.hour]}:{pair[time.minute]}:{pair[time.second]}{fraction.removesuffix('000')}Z"
         )
+        if time is value and len(_texts) < _TEXTS_MAX:
+            _texts[id(value)] = value, text
+        return f'"{text}"'
 
     def encode_key(self, value: Any) -> bytes:
         # A division of durations would take more fuel.

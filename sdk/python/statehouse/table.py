@@ -214,7 +214,7 @@ class Table(Generic[K, V]):
         if ranks:
             order.apply(ranks, codec, value)
         if is_mutable and copies.is_tracking and codec.snapshot and not is_scratch:
-            copies.note(key, stored, value, codec.snapshot, len(row), False)
+            copies.note_read(key, stored, value, codec.snapshot, len(row))
         return value
 
     def read_item(self, stored: bytes, row: bytes, is_scratch: bool) -> tuple[K, V]:
@@ -459,12 +459,16 @@ class Table(Generic[K, V]):
         imports().delete_span(self.key_prefix, self._key_end)
         if self.has_order:
             imports().delete_span(order.PREFIX + self.key_prefix, order.PREFIX + self._key_end)
-        copies.note_delete(self.key_prefix)
+        copies.note_clear(self.key_prefix)
         cursor.note_clear(self.key_prefix)
 
     def items(self, **span: Unpack[Span[K]]) -> Iterator[tuple[K, V]]:
         """Iterates over rows in the order of their keys. Each step sees the table as it is then."""
-        return self._select((self.read_item(stored, row, False) for stored, row in self._scan(span)), span)
+        read_key, read = self._read_key, self.read_value
+        steps = (
+            (key, read(key, stored, row)) for stored, row in self._scan(span) for key in [read_key(stored)]
+        )
+        return self._select(steps, span)
 
     def keys(self, **span: Unpack[Span[K]]) -> Iterator[K]:
         """Iterates over the keys of `items`."""
@@ -472,7 +476,8 @@ class Table(Generic[K, V]):
 
     def values(self, **span: Unpack[Span[K]]) -> Iterator[V]:
         """Iterates over the values of `items`."""
-        return self._select((self.read_item(stored, row, False)[1] for stored, row in self._scan(span)), span)
+        read_key, read = self._read_key, self.read_value
+        return self._select((read(read_key(stored), stored, row) for stored, row in self._scan(span)), span)
 
     def _select(self, steps: Generator[W, None, None], span: Span[K]) -> Iterator[W]:
         return cursor.Selection(

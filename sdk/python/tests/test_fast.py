@@ -197,6 +197,34 @@ def test_calls_and_events_agree(load: Load) -> None:
     assert fast.events == general.events != []
 
 
+def test_a_wide_argument_needs_no_quotes(load: Load) -> None:
+    module = load("""
+        @command
+        def echo(number: int, counts: dict[int, U64]) -> tuple[int, dict[int, U64]]:
+            return number, counts
+    """)
+    fast, general = (Host(module, fresh_globals=False) for _ in range(2))
+    general._machine.command_runners.clear()
+    request = b'{"echo":{"number":%b,"counts":{"-1":7}}}'
+    with patch.object(Machine, "dispatch", None):
+        assert fast.apply(request % b"-12") == b'["-12",{"-1":"7"}]'
+    for number in (b"0", b"-0", b"01", b"1.0", b"1e3", b'"1', b"9" * 15, b"9" * 18, b"9" * 19):
+        assert outcome(fast.apply, request % number) == outcome(general.apply, request % number)
+
+
+def test_keys_of_unsigned_integers_agree() -> None:
+    fast, general = (Table("t", key=tuple[U16, U32, U64], value=int) for _ in range(2))
+    fast.prepare()
+    specialize(fast)
+    for parts in itertools.product(
+        [0, 2**16 - 1, 2**16, 2**32 - 1, 2**32, 2**64 - 1, 2**64, -1, True], repeat=3
+    ):
+        assert outcome(written, fast, parts, 1) == outcome(written, general, parts, 1)
+    stored = general.store_key((1, 2**32 - 1, 2**64 - 1))
+    for key in (stored, stored[:-1], stored + b"0"):
+        assert outcome(fast.read_item, key, b'"1"', True) == outcome(general.read_item, key, b'"1"', True)
+
+
 def test_an_inner_command_without_an_undo_log_cannot_fail_unnoticed(load: Load) -> None:
     module = load("""
         @command

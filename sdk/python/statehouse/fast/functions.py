@@ -63,7 +63,7 @@ def runner_of(function: "Function") -> Runner | None:
 
 def _reading(source: Source, function: "Function", has_escapes: bool) -> tuple[str, dict[str, str]]:
     """Returns a line that reads `rest`, and the variable of each parameter."""
-    reader = Reader(source, has_escapes)
+    reader = Reader(source, has_escapes, is_call=True)
     pattern, values = reader.fields(function.parameters.fields)
     line = reader.matching(pattern + r"\}", "rest")
     for attribute, value in values.items():

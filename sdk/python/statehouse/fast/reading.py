@@ -76,8 +76,9 @@ def _separator(closing: str) -> str:
 class Reader:
     """Generates the statements that read one document. They raise an exception if they cannot."""
 
-    def __init__(self, source: Source, has_escapes: bool = False) -> None:
+    def __init__(self, source: Source, has_escapes: bool = False, is_call: bool = False) -> None:
         self._source = source
+        self._is_call = is_call
         self._has_escapes = has_escapes
         self._groups: list[str] = []
         self._parts = self._depth = 0
@@ -109,7 +110,7 @@ class Reader:
         self._depth -= 1
         return part
 
-    def _scalar(self, codec: Codec, group: str) -> Part:
+    def _scalar(self, codec: Codec, group: str, is_map_key: bool = False) -> Part:
         constant = self._source.constant
         text = f"""{group}.replace({_QUOTE!r}, '"')""" if self._has_escapes else group
         match codec:
@@ -119,6 +120,11 @@ class Reader:
                 digits = "([1-9][0-9]*+|0|-[1-9][0-9]*+)" if codec.min else "([1-9][0-9]*+|0)"
                 checked = f"{constant(codec.read_digits)}({group}, {group})"
                 number = f"(int({group}) if len({group}) < {len(str(codec.max))} else {checked})"
+                if codec.is_quoted and self._is_call and not is_map_key:
+                    # A caller may leave out the quotes.
+                    bare = self._group()
+                    short = digits.replace("*+", "{0,14}+")
+                    return f'(?:"{digits}"|{short})', f"({number} if {bare} is None else int({bare}))"
                 return f'"{digits}"' if codec.is_quoted else digits, number
             case BoolCodec():
                 return "(?:true()|false)", f"({group} is not None)"
@@ -208,7 +214,8 @@ class Reader:
         return r'\[(?:"([^"]*+(?:","[^"]*+)*)"|)\]', f"""([] if {group} is None else {group}.split('","'))"""
 
     def _entry(self, codec: MapCodec) -> Part:
-        (key_pattern, key), (pattern, value) = map(self.value, codec.parts)
+        key_pattern, key = self._scalar(codec.key, self._group(), is_map_key=True)
+        pattern, value = self.value(codec.value)
         return '"' + key_pattern.strip('"') + f'":{pattern}', f"({key}, {value})"
 
     def _repeated(self, brackets: str, item: Callable[[], Part]) -> Part:

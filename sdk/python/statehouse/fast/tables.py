@@ -1,6 +1,7 @@
 """Generates a table's most frequent methods, and the encoders of its keys and index entries."""
 
 import re
+import struct
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -18,6 +19,7 @@ from .writing import integer_check, writing
 
 _BACKSLASH = ord("\\")
 _TEXT_END = b"\0\1"
+_UNSIGNED_FORMATS = {8: "7xB", 16: "6xH", 32: "4xI", 64: "Q"}
 
 
 def specialize(table: Table[Any, Any]) -> None:
@@ -39,6 +41,15 @@ def specialize(table: Table[Any, Any]) -> None:
     table.__class__ = type("Table", (Table,), {"__module__": Table.__module__, **methods})
 
 
+def _unsigned_format(codec: Codec) -> str | None:
+    """Returns the format of `struct` for a tuple of unsigned integers. That also checks their ranges."""
+    parts = codec.parts if isinstance(codec, TupleCodec) else ()
+    numbers = [part for part in parts if isinstance(part, IntegerCodec) and not part.min]
+    if not parts or len(numbers) < len(parts):
+        return None
+    return "".join(_UNSIGNED_FORMATS[number.max.bit_length()] for number in numbers)
+
+
 def _key_parts(source: Source, codec: Codec, name: str, conditions: list[str]) -> Iterator[str]:
     match codec:
         case StringCodec():
@@ -50,6 +61,10 @@ def _key_parts(source: Source, codec: Codec, name: str, conditions: list[str]) -
             yield f"({name} + {SIGN}).to_bytes(8)" if codec.min else f"{name}.to_bytes(8)"
         case TupleCodec():
             conditions.append(f"type({name}) is tuple and len({name}) == {len(codec.parts)}")
+            if form := _unsigned_format(codec):
+                conditions += [f"type({name}[{at}]) is int" for at in range(len(codec.parts))]
+                yield f"{source.constant(struct.Struct(f'>{form}').pack)}(*{name})"
+                return
             for at, part in enumerate(codec.parts):
                 yield from _key_parts(source, part, f"{name}[{at}]", conditions)
         case EverydayCodec():
@@ -90,7 +105,7 @@ def _keying(source: Source, table: Table[Any, Any]) -> str:
 
 
 def _setter(source: Source, table: Table[Any, Any], keying: str) -> dict[str, Any]:
-    is_plain = not (table.upkeep or table.has_order or table.value_codec.snapshot)
+    snapshot = table.value_codec.snapshot
     return source.define(f"""
         def __setitem__(self, key, value):
             {keying}
@@ -99,9 +114,14 @@ def _setter(source: Source, table: Table[Any, Any], keying: str) -> dict[str, An
             except Exception:
                 pass
             else:
-                if {is_plain} and not cursor.pages:
+                if {bool(table.upkeep or table.has_order)}:
+                    return self.store_encoded(key, stored, value, row, True)
+                if {bool(snapshot)} and copies.is_tracking:
+                    copies.note_store(key, stored, value, {source.constant(snapshot)}, len(row))
+                if not cursor.pages:
                     return {calling(source, "set", "stored, row")}
-                return self.store_encoded(key, stored, value, row, True)
+                {calling(source, "set", "stored, row")}
+                return cursor.note_write(stored, row)
             Table.__setitem__(self, key, value)
     """)
 
@@ -125,7 +145,7 @@ def _getters(source: Source, table: Table[Any, Any], keying: str) -> dict[str, A
                 if {table.has_order}:
                     order.apply(order.load(stored, row), self.value_codec, value)
                 if {bool(codec.snapshot)} and copies.is_tracking and not {is_scratch}:
-                    copies.note(key, stored, value, {source.constant(codec.snapshot)}, len(row), False)
+                    copies.note_read(key, stored, value, {source.constant(codec.snapshot)}, len(row))
                 return value
             return {otherwise}
         """
@@ -164,6 +184,14 @@ def _key_reader(source: Source, table: Table[Any, Any]) -> dict[str, Any]:
         return source.define(f"""
             def _read_key(self, stored):
                 return {number} if len(stored) == {start + 8} else Table._read_key(self, stored)
+        """)
+    if _unsigned_format(table.key_codec):
+        numbers = struct.Struct(f">{start}x{len(table.key_codec.parts)}Q")
+        return source.define(f"""
+            def _read_key(self, stored):
+                if len(stored) == {numbers.size}:
+                    return {source.constant(numbers.unpack)}(stored)
+                return Table._read_key(self, stored)
         """)
     pattern, values = b"", []
     for at, part in enumerate(table.key_codec.parts or [table.key_codec], 1):
