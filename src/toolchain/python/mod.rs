@@ -7,9 +7,11 @@
 //! # Layout
 //! - `installer`: has the project's tool install its packages; `environment`: finds them
 //! - `time_zones`: reads this computer's database
+//! - `immortal`: spares the objects of the import their counts of references
 //! - `imports`: finds the optional imports that the project uses
 
 mod environment;
+mod immortal;
 mod imports;
 mod installer;
 mod quick;
@@ -42,8 +44,8 @@ macro_rules! runtime {
 }
 
 const RUNTIME: &[(&str, &str)] = runtime! {
-    "__init__" "archive" "bindings" "build" "builtin" "contents" "determinism" "errors" "files" "importer"
-    "layout" "scan" "standard_library" "strftime" "unsupported"
+    "__init__" "archive" "bindings" "build" "builtin" "contents" "determinism" "errors" "files" "heap"
+    "importer" "layout" "scan" "standard_library" "strftime" "unsupported"
 };
 
 /// A larger component whose build has compiled packages is built again, with their bytecode from the cache.
@@ -123,7 +125,10 @@ impl Tools<'_> {
 
         let report = scratch.join("report.json");
         write(&report, "")?;
+        let lasting = scratch.join("lasting.bin");
+        write(&lasting, "")?;
         let built = self.python_component(tool, &used, &folders, &component);
+        let built = built.and_then(|()| immortal::mark_file(&component, &lasting));
         // The report stays empty if the tool fails before it imports the machine.
         let report: Report = serde_json::from_slice(&std::fs::read(report)?).unwrap_or_default();
         Ok((built.map(|()| component), report))

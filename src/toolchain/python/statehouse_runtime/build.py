@@ -8,7 +8,19 @@ import os
 import sys
 from types import ModuleType
 
-from . import archive, bindings, contents, determinism, errors, files, importer, layout, scan, unsupported
+from . import (
+    archive,
+    bindings,
+    contents,
+    determinism,
+    errors,
+    files,
+    heap,
+    importer,
+    layout,
+    scan,
+    unsupported,
+)
 
 
 def load() -> dict[str, object]:
@@ -34,12 +46,15 @@ def load() -> dict[str, object]:
         _report(str(error) if is_final else errors.describe(error, building=True))
         raise
     _report(None, opened=opened, packed=files.packed(), made=archive.made)
+    with open(layout.SCRATCH + "lasting.bin", "wb") as file:
+        file.write(heap.lasting_addresses())
     files.opened.clear()
     importer.seal()
     determinism.reset()
     # A collection in a fresh instance would otherwise touch, and so copy, every page with an object.
     gc.collect()
     gc.freeze()
+    heap.close_holes()
     return exports
 
 
