@@ -1,8 +1,8 @@
-"""Measures the fuel of three calls, and compares it with the budgets in a language's fuel.json.
+"""Measures the fuel of some calls, and compares it with the budgets in a language's fuel.json.
 
-    STATEHOUSE=... python3 tests/typed/fuel.py LANGUAGE bank=COMPONENT market=COMPONENT
+    STATEHOUSE=... python3 tests/typed/fuel.py LANGUAGE bank=COMPONENT market=COMPONENT shelves=COMPONENT
 
-Either component may be left out. Fuel is exact, so a budget needs room only for other versions of a compiler.
+Any component may be left out. Fuel is exact, so a budget needs room only for other versions of a compiler.
 """
 
 import json
@@ -26,10 +26,18 @@ SETUP = {
         "apply " + json.dumps({"put-article": {"shop": "Zürich", "number": number, "value": ARTICLE}})
         for number in range(60)
     ],
+    "shelves": ['apply {"fill":{"count":1000}}'],
 }
 MEASURED = {
     "bank": {"transfer": "fuel 100 transfer A B 1"},
     "market": {"update": "fuel 100 restock Zürich 7", "page": "fuel 10 list-articles Zürich"},
+    # A quick path that ends after a few rows, or at nested values, shows here.
+    "shelves": {
+        "23 updates": "fuel 10 sell 23",
+        "1000 updates": "fuel 1 sell 1000",
+        "1000 nested updates": "fuel 1 visit 1000",
+        "1000 nested reads": "fuel 1 count-visits 1000",
+    },
 }
 
 
