@@ -1,7 +1,8 @@
 // Notices when a command changes a row's value in place and does not store it, which would lose the change.
 //
-// Only a value that differs from its snapshot is encoded again. The engine has its own form of the class `Changes`
-// (`guests/quickjs/tables/changes.c`), which asks a row's `Source` about unusual values, and for the messages.
+// Only a value that differs from its snapshot is encoded again. The engine has its own form of the class
+// `Changes` (`guests/quickjs/tables/changes.c`), which asks a row's `Source` about unusual values, and for
+// the messages.
 
 import { Decimal } from "./decimal.js";
 import { fromMicroseconds, microsecondsOf } from "./everyday.js";

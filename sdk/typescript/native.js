@@ -1,6 +1,6 @@
 // The codec and the tables inside the engine of `statehouse module build`, which take a fraction of the fuel.
-// They handle only canonical JSON and plain values, and leave anything else to this library, which defines the
-// results and has all messages. Node.js and other engines lack them.
+// They handle only canonical JSON and plain values, and leave anything else to this library, which defines
+// the results and has all messages. Node.js and other engines lack them.
 
 import { Decimal } from "./decimal.js";
 import { fromBinary, fromUtf8, textToBinary, toBinary } from "./json.js";
@@ -28,7 +28,8 @@ import { fromBinary, fromUtf8, textToBinary, toBinary } from "./json.js";
 
 /**
  * The engine follows the values of one call at a time, and its methods of tables work only during that call.
- * @typedef {AnyChanges & {begin(call: object | undefined, isQuery: boolean): void, end(): void}} NativeChanges
+ * @typedef {AnyChanges & {begin(call: object | undefined, isQuery: boolean): void, end(): void}}
+ *   NativeChanges
  */
 
 /**

@@ -1,4 +1,4 @@
-// Saves the members of a value, to see later whether it was changed in place. That is cheaper than encoding it.
+// Saves the members of a value, to see later whether it was changed in place. Encoding it would cost more.
 
 /** @import { AnyType } from "./codec.js" */
 

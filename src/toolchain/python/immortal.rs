@@ -1,7 +1,7 @@
 //! Makes objects in a component's saved memory immortal, which no function of Python can do.
 //!
-//! CPython leaves an immortal object's count of references alone. So a call that only uses the object does not
-//! write to its page, and a fresh instance has fewer pages to copy and to reset.
+//! CPython leaves an immortal object's count of references alone. So a call that only uses the object does
+//! not write to its page, and a fresh instance has fewer pages to copy and to reset.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-// Plays generated inputs twice: with the engine's tables and its check for lost changes, and with the library's own.
-// It runs inside the engine. Results, errors and stored bytes must be the same.
+// Plays generated inputs twice: with the engine's tables and its check for lost changes, and with the
+// library's own. It runs inside the engine. Results, errors and stored bytes must be the same.
 
 import { enter } from "../../../../sdk/typescript/call.js";
 import { Changes } from "../../../../sdk/typescript/changes.js";
@@ -136,7 +136,7 @@ function loop(input, at, depth) {
 function innerCall(input, depth) {
   try {
     atomically(innerCall, {}, () => {
-      for (let left = below(5); left > 0; left--) step(input, depth + 1);
+      for (let left = below(input.isLarge ? 30 : 5); left > 0; left--) step(input, depth + 1);
       if (below(2)) throw new Error("undone");
     });
   } catch (error) {
