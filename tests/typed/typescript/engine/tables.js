@@ -76,7 +76,7 @@ const CHANGES = [
   (row) => Object.assign(row, { team: below(3), name: newName() }),
   (row) => Object.assign(row, { count: pick([5, 5n, 6n, "5"]) }),
   (row) => Object.assign(row, { price: new Decimal(pick(["1.50", "1.5"])) }),
-  (row) => Object.assign(row, { ratio: pick([0.5, 1, Number.NaN]) }),
+  (row) => Object.assign(row, { ratio: pick([0.5, 0, -0]) }),
   (row) =>
     Object.assign(row, { name: row.name ?? null, filler: `${row.filler}.`.slice(0, -below(3) || undefined) }),
   (row) => Object.assign(row, { parts: row.parts.map((part) => ({ ...part })) }),
@@ -158,6 +158,8 @@ function step(input, depth) {
     key,
     value: newRow(input),
   };
+  // The engine releases a value that is out of reach, and would then meet its limit on bytes later.
+  if (input.isLarge) input.kept.push(held);
   const choice = below(depth > 1 ? 20 : 24);
   try {
     if (choice < 5) hold(input, at, key, table.get(key));
@@ -183,7 +185,14 @@ function play(seed, isNative) {
   state = Math.imul(seed, 0x9e3779b1) || 1;
   const host = hostOf({});
   host.store.deleteSpan("\0", "\xff");
-  const input = { log: [], held: [], parts: [], isLarge: seed % 50 === 0, table: optional(() => below(3)) };
+  const input = {
+    log: [],
+    held: [],
+    parts: [],
+    kept: [],
+    isLarge: seed % 50 === 0,
+    table: optional(() => below(3)),
+  };
   for (const [table] of TABLES) {
     const { indexes, name } = declaredTables.get(table);
     for (const { mark } of below(20) ? indexes : []) host.store.set(mark, "");
