@@ -8,24 +8,20 @@ disk. A failed request ends the run.
 import argparse
 import itertools
 import json
-import os
 import shutil
 import statistics
-import subprocess
 import tempfile
-from contextlib import ExitStack
 from http.client import HTTPConnection
 from pathlib import Path
-from typing import Any
 
 from logins import ISSUER, issue_tokens
+from servers import LANGUAGES, Node, Servers
 
 HERE = Path(__file__).resolve().parent
 USERS = 1_000
 NOTES_MIN = 40_000
 PAGE = 20
 PEER = "Node and PostgreSQL"
-LANGUAGES = {"ts": "typescript", "python": "python", "go": "go", "rust": "rust"}
 # The share of writes, the notes of a read, and whether its arguments never repeat.
 LOADS = {
     "pages": (0.1, PAGE, False),
@@ -35,63 +31,35 @@ LOADS = {
 }
 
 
-class Bench(ExitStack):
-    """Starts servers in a folder, and stops them at its exit."""
+class Bench(Servers):
+    """Starts the servers of the notes, and sends them the load."""
 
     def __init__(self, program: Path, folder: Path) -> None:
-        super().__init__()
-        self.program, self.folder, self.numbers = program, folder, itertools.count(1)
+        super().__init__(folder)
+        self.program, self.numbers = program, itertools.count(1)
         self.tokens = issue_tokens(folder, [f"user{number}" for number in range(USERS)])
         (folder / "tokens").write_text("\n".join(self.tokens))
 
-    def run(self, *words: object, user: str | None = None) -> str:
-        return subprocess.check_output([*map(str, words)], cwd=self.folder, text=True, user=user)
-
-    def start(self, *words: object) -> dict[str, Any]:
-        """Returns the JSON that a server prints when it is ready."""
-        server = subprocess.Popen([*map(str, words)], cwd=self.folder, stdout=subprocess.PIPE)
-        self.callback(self.enter_context(server).kill)
-        assert server.stdout
-        return dict(json.loads(server.stdout.readline()))
-
-    def build(self, language: str) -> Path:
-        project = self.folder / language
-        self.run(self.program, "module", "new", language, "--lang", language, "--typed")
-        for example in ["scenario.txt", "machine.test.js"]:
-            (project / example).unlink(missing_ok=True)
-        sources = HERE.parent / "tests/typed" / LANGUAGES[language] / "notes"
-        shutil.copytree(sources, project, dirs_exist_ok=True)
-        if language == "rust":
-            manifest = project / "Cargo.toml"
-            manifest.write_text(manifest.read_text().replace('"typed"', '"typed", "chrono"'))
-        self.run(self.program, "module", "build", project)
-        return project / f"{language}.component.wasm"
+    def component(self, language: str) -> Path:
+        return self.build(self.program, language, HERE.parent / "tests/typed" / LANGUAGES[language] / "notes")
 
     def peer(self) -> str:
-        data, user = self.folder / "postgres", "nobody" if os.geteuid() == 0 else None
-        data.mkdir()
-        if user:
-            self.folder.chmod(0o711)
-            shutil.chown(data, user)
-        control = ["pg_ctl", "-D", str(data)]
-        self.run(*control, "init", "-o", "--auth=trust --username=postgres --no-locale --no-sync", user=user)
-        self.run(*control, "start", "-l", data / "log", "-o", f"-h '' -k {data}", user=user)
-        self.callback(self.run, *control, "stop", "-m", "immediate", user=user)
+        data = self.folder / "postgres"
+        self.enter_context(self.postgres(data))
         self.run("npm", "install", "--prefix", "peer", "--no-audit", "--no-update-notifier", "pg@8")
         script = shutil.copy(HERE / "notes/peer.mjs", self.folder / "peer")
-        return f"127.0.0.1:{self.start('node', script, data, 'keys.json')['port']}"
+        _, ready = self.start("node", script, data, "keys.json")
+        return f"127.0.0.1:{ready['port']}"
 
     def cluster(self, component: Path, size: int) -> str:
         """Returns the HTTP address of the machine's leader."""
-        ports = [word for flag in ["--client", "--peer", "--http"] for word in [flag, "127.0.0.1:0"]]
 
-        def node(name: str, *role: str) -> dict[str, str]:
-            place = ["--name", name, "--data-dir", f"data{next(self.numbers)}", *ports]
-            return dict(self.start(self.program, "serve", "--json", "--log", "error", *place, *role)["ready"])
+        def node(name: str, *role: str) -> Node:
+            return self.node(self.program, "--name", name, "--data-dir", f"data{next(self.numbers)}", *role)
 
         first = node("n0", "--bootstrap")
         for number in range(1, size):
-            node(f"n{number}", "--join", first["client"])
+            node(f"n{number}", "--join", first.client)
         for line, last in [
             ("machine create notes --module", component),
             ("member transfer-leader --machine notes --to", "n0"),
@@ -101,8 +69,8 @@ class Bench(ExitStack):
             # A fast computer exceeds the default rates of an issuer.
             ("issuer set app --limit total-command-rate=none --limit", "total-query-rate=none"),
         ]:
-            self.run(self.program, "--endpoints", first["client"], "--timeout", 600, *line.split(), last)
-        return first["http"]
+            self.run(*first.command(*line.split(), last))
+        return first.http
 
     def load(self, address: str, name: str, seconds: int) -> tuple[float, float]:
         """Returns the requests a second, and their 99th percentile in ms."""
@@ -150,7 +118,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as folder, Bench(options.program.resolve(), Path(folder)) as bench:
         servers = {PEER: bench.peer()}
         for name in options.machines:
-            component = bench.build(name) if name in LANGUAGES else Path(name).resolve()
+            component = bench.component(name) if name in LANGUAGES else Path(name).resolve()
             servers |= {f"{name} on {size}": bench.cluster(component, size) for size in options.nodes}
         for address in servers.values():
             bench.fill(address)
