@@ -124,7 +124,7 @@ BEGIN
         SELECT item, supplier, quantity, number::int
         FROM unnest(_items, _suppliers, _quantities)
             WITH ORDINALITY AS line (item, supplier, quantity, number)
-        WHERE number <= _count ORDER BY item, supplier
+        WHERE number <= _count ORDER BY item, supplier, number
     LOOP
         SELECT * INTO article FROM items WHERE item = line.item;
         IF NOT FOUND THEN
