@@ -113,6 +113,7 @@ struct Stock {
 }
 
 #[derive(Type)]
+#[expect(clippy::enum_variant_names, reason = "clients see a case without the name of its type")]
 enum Failure {
     UnknownWarehouse,
     UnknownDistrict,
