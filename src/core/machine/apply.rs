@@ -35,7 +35,7 @@ use super::settings::Settings;
 use super::state_size::{self, StateSize};
 use super::table_editor;
 use super::table_edits;
-use super::versions::{Safeguards, StoreWrite, Tally, VersionAct, VersionStep};
+use super::versions::{Safeguards, StoreWrite, Tally, UndoIndex, VersionAct, VersionStep};
 use super::view::{Table, View};
 use crate::error::Fault;
 use crate::id::{ClusterVersion, Digest, Index, LogTime, Revision};
@@ -112,7 +112,14 @@ pub fn stored(
     view: Arc<dyn View>,
     guest: &mut dyn Guest,
 ) -> Result<Applied, Fault> {
-    match run_stored(applied_state, index, (batch, false), view, guest, &BatchPlan::default()) {
+    match run_stored(
+        applied_state,
+        index,
+        (batch, false),
+        view,
+        (guest, &mut UndoIndex::default()),
+        &BatchPlan::default(),
+    ) {
         Ok(applied) => Ok(applied),
         Err(BatchError::Fault(fault)) => Err(fault),
         Err(BatchError::Died { .. } | BatchError::Overran { .. }) => {
@@ -131,7 +138,7 @@ pub fn stored_agreed(
     guest: &mut dyn Guest,
     plan: &BatchPlan,
 ) -> Result<Applied, BatchError> {
-    run_stored(applied_state, index, (batch, true), view, guest, plan)
+    run_stored(applied_state, index, (batch, true), view, (guest, &mut UndoIndex::default()), plan)
 }
 
 /// `agreed`: whether an input that runs out of fuel or stack needs a decision in the log.
@@ -140,13 +147,13 @@ pub(super) fn run_stored(
     index: Index,
     (batch, agreed): (&Batch, bool),
     view: Arc<dyn View>,
-    guest: &mut dyn Guest,
+    (guest, undo_index): (&mut dyn Guest, &mut UndoIndex),
     plan: &BatchPlan,
 ) -> Result<Applied, BatchError> {
     let terms = Terms { failed: &plan.failed, budget_factor: plan.budget_factor, agreed };
     let mut run = |one_by_one| {
         let runner = Runner::Stored { guest: &mut *guest, instance: None, calls: 0, one_by_one };
-        BatchRun::new(applied_state, index, batch, view.clone(), runner, terms).all(batch)
+        BatchRun::new(applied_state, index, batch, view.clone(), runner, terms, undo_index).all(batch)
     };
     // With the same failures, every replica must run the inputs in the same instances.
     let ended = match run(plan.one_by_one || !plan.failed.is_empty()) {
@@ -171,9 +178,12 @@ pub fn resident(
 ) -> Result<Applied, BatchError> {
     let terms = Terms { failed: settled, budget_factor: 1, agreed: batch.has_agreed_endings() };
     let runner = Runner::Resident { instance };
-    BatchRun::new(applied_state, index, batch, view, runner, terms).all(batch).map_err(|abort| match abort {
-        Abort::Stop(stop) => stop,
-        Abort::Again => unreachable!("a resident instance is never run one by one"),
+    let undo_index = &mut UndoIndex::default();
+    BatchRun::new(applied_state, index, batch, view, runner, terms, undo_index).all(batch).map_err(|abort| {
+        match abort {
+            Abort::Stop(stop) => stop,
+            Abort::Again => unreachable!("a resident instance is never run one by one"),
+        }
     })
 }
 
@@ -250,6 +260,7 @@ pub(super) struct BatchRun<'a> {
     size: Option<StateSize>,
     runner: Runner<'a>,
     terms: Terms<'a>,
+    undo_index: &'a mut UndoIndex,
     notes: Vec<Note>,
 }
 
@@ -261,6 +272,7 @@ impl<'a> BatchRun<'a> {
         view: Arc<dyn View>,
         runner: Runner<'a>,
         terms: Terms<'a>,
+        undo_index: &'a mut UndoIndex,
     ) -> BatchRun<'a> {
         let time_ms = batch.time_ms.max(applied_state.time.0);
         let term_began = if batch.begins_term { LogTime(time_ms) } else { applied_state.term_began };
@@ -288,12 +300,14 @@ impl<'a> BatchRun<'a> {
             size: None,
             runner,
             terms,
+            undo_index,
             notes: Vec::new(),
         }
     }
 
     fn all(mut self, batch: &Batch) -> Result<Applied, Abort> {
         let mut outcomes = Vec::with_capacity(batch.operations.len());
+        self.undo_index.begin();
         self.read_size()?;
         self.safeguards = Safeguards::of_batch(self.host_rows().0)?;
         let had_safeguards = self.safeguards != Safeguards::default();
@@ -338,6 +352,7 @@ impl<'a> BatchRun<'a> {
             is_rolling_back: self.safeguards.is_rolling_back(),
         };
         applied_state.hash = chain::next(&applied_state, &outcomes, &writes);
+        self.undo_index.seal(applied_state.hash);
         let one_by_one = matches!(self.runner, Runner::Stored { one_by_one: true, .. });
         if let Runner::Stored { guest, instance: Some(instance), .. } = self.runner {
             guest.retire(instance);
@@ -595,6 +610,11 @@ impl<'a> BatchRun<'a> {
     /// The writes so far and the lease counters, for the host's own operations.
     pub(super) fn host_rows(&mut self) -> (&mut Overlay, &mut LeaseCounts) {
         self.call_state().host_rows()
+    }
+
+    pub(super) fn rows_and_undo_index(&mut self) -> (&mut Overlay, &mut UndoIndex) {
+        let call_state = self.call_state.as_mut().expect("the call state is here between calls");
+        (call_state.host_rows().0, self.undo_index)
     }
 
     /// The call state, between two calls.

@@ -87,6 +87,12 @@ impl Overlay {
         self.rows[table as usize].range(Span { start: &[], end: None })
     }
 
+    /// The same in the order of the first writes, which needs no sorting.
+    pub(super) fn written_unsorted(&self, table: Table) -> impl Iterator<Item = (&[u8], Option<&Bytes>)> {
+        let rows = &self.rows[table as usize];
+        (0..rows.count()).map(|position| rows.at(position))
+    }
+
     /// Writes or deletes one row.
     pub fn put(&mut self, table: Table, key: Vec<u8>, value: Option<Bytes>) {
         self.undo.push((table, self.rows[table as usize].put(key, value)));

@@ -8,6 +8,7 @@ use super::guest::{Components, Guest, Nobody};
 use super::plan::{BatchPlan, Plans};
 use super::resident::Halt;
 use super::verdicts::RETRY_BUDGET_FACTOR;
+use super::versions::{UndoIndex, UndoMemory};
 use super::view::View;
 use crate::id::{Digest, Index};
 
@@ -18,12 +19,19 @@ pub struct Stored {
     present: Option<(Digest, Box<dyn Guest>)>,
     /// What is known of batches that are not applied yet.
     plans: Plans,
+    undo_index: UndoIndex,
 }
 
 impl Stored {
     /// A machine whose component is loaded when first needed.
     pub fn new(components: Box<dyn Components>) -> Stored {
-        Stored { components, present: None, plans: Plans::default() }
+        Stored { components, present: None, plans: Plans::default(), undo_index: UndoIndex::default() }
+    }
+
+    /// Lets the index of its undo rows take the memory of a node.
+    #[doc(hidden)]
+    pub fn with_undo_memory(self, memory: Arc<UndoMemory>) -> Stored {
+        Stored { undo_index: UndoIndex::new(memory), ..self }
     }
 
     /// Applies the batch at `index`.
@@ -38,11 +46,12 @@ impl Stored {
             return self.apply_alone(applied_state, index, batch, view);
         }
         let plan = self.plans.of(index);
-        let guest: &mut dyn Guest = match batch.component(applied_state) {
+        let mut nobody = Nobody;
+        let parts = match batch.component(applied_state) {
             Some(module) => self.component(module)?,
-            None => &mut Nobody,
+            None => (&mut nobody as &mut dyn Guest, &mut self.undo_index),
         };
-        let result = apply::stored_agreed(applied_state, index, batch, view, guest, &plan);
+        let result = apply::run_stored(applied_state, index, (batch, true), view, parts, &plan);
         self.accept(index, result)
     }
 
@@ -58,7 +67,8 @@ impl Stored {
     ) -> Option<Result<Applied, BatchError>> {
         let (module, guest) = self.present.as_mut()?;
         (batch.has_agreed_endings() && batch.component(applied_state) == Some(*module)).then(|| {
-            apply::stored_agreed(applied_state, index, batch, view, guest.as_mut(), &self.plans.of(index))
+            let parts = (guest.as_mut() as &mut dyn Guest, &mut self.undo_index);
+            apply::run_stored(applied_state, index, (batch, true), view, parts, &self.plans.of(index))
         })
     }
 
@@ -85,7 +95,7 @@ impl Stored {
         view: Arc<dyn View>,
     ) -> Result<Applied, Halt> {
         let guest: &mut dyn Guest = match batch.component(applied_state) {
-            Some(module) => self.component(module)?,
+            Some(module) => self.component(module)?.0,
             None => &mut Nobody,
         };
         Ok(apply::stored(applied_state, index, batch, view, guest)?)
@@ -144,12 +154,19 @@ impl Stored {
         self.present = None;
     }
 
-    fn component(&mut self, module: Digest) -> Result<&mut dyn Guest, Halt> {
+    /// Frees the index of its undo rows. The next batches build it again.
+    #[doc(hidden)]
+    pub fn forget_undo_index(&mut self) {
+        self.undo_index.clear();
+    }
+
+    /// The component, which is loaded if necessary, and the index of undo rows.
+    fn component(&mut self, module: Digest) -> Result<(&mut dyn Guest, &mut UndoIndex), Halt> {
         if self.present.as_ref().is_none_or(|(present, _)| *present != module) {
             self.present = Some((module, self.components.component(module)?));
         }
         let (_, guest) = self.present.as_mut().expect("the component was just loaded");
-        Ok(guest.as_mut())
+        Ok((guest.as_mut(), &mut self.undo_index))
     }
 }
 

@@ -19,7 +19,7 @@
 //!
 //! # Layout
 //! - `history`: the list of changes; `safeguards`: the kept state and the guard
-//! - `undo`: the undo rows; `memory`: the kept state of a resident guest
+//! - `undo`: the undo rows; `undo_index`: their keys in memory; `memory`: the kept state of a resident guest
 //! - `upgrade`: sets up the safeguards, and recognizes a repeated upgrade
 //! - `effects`: counts the outbox entries and idempotency keys that a rollback affects
 //! - `failures`: has the guard count crashed queries and unconverted rows; `culprits`: each end user once
@@ -38,6 +38,7 @@ mod safeguards;
 mod steps;
 mod tripwire;
 mod undo;
+mod undo_index;
 mod upgrade;
 
 use prost::Message;
@@ -55,6 +56,7 @@ pub use self::tripwire::{CheckedUpgrade, Tripwire, WritePattern};
 #[cfg(feature = "testing")]
 pub use self::undo::SMALL_STEPS;
 pub use self::undo::{KeptView, KeyChange, changed_keys};
+pub use self::undo_index::{UndoIndex, UndoMemory};
 use crate::error::{Error, Fault, REPAIR};
 
 /// How long the state before an upgrade is kept, unless the upgrade names a time.

@@ -355,7 +355,9 @@ impl BatchRun<'_> {
             if self.version >= ClusterVersion::REPETITIONS {
                 Effects::count_webhooks(self.host_rows().0, kept)?;
             }
-            undo::record(self.host_rows().0, kept)?;
+            let hash = self.before.hash;
+            let (overlay, index) = self.rows_and_undo_index();
+            undo::record(overlay, kept, index.open(kept.generation, hash))?;
         }
         safeguards.write(self.host_rows().0)?;
         self.safeguards = safeguards;

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::damaged;
 use super::effects::{self, Effects};
 use super::safeguards::KeptState;
+use super::undo_index::{Coverage, IndexedRows, KeyDigest, UndoRowFact};
 use crate::error::Fault;
 use crate::id::ClusterVersion;
 use crate::machine::crashes::Crashes;
@@ -23,6 +24,11 @@ const PREFIX: &[u8] = prefixes::UNDO;
 const HEADER_BYTES: usize = PREFIX.len() + 8;
 /// The most rows that are read at once for a list.
 const PAGE_ROWS: usize = if cfg!(test) { 3 } else { 2_000 };
+
+/// An incomplete index reads this many undo rows for each written key, which costs about as much as one
+/// look-up. A batch reads at most so many bytes of them.
+const INDEXED_PER_WRITE: usize = if cfg!(test) { 1 } else { 8 };
+const INDEXED_BYTES_MAX: usize = 256 << 10;
 
 /// The limits of one step. It ends with the row that reaches either.
 #[derive(Clone, Copy)]
@@ -50,30 +56,91 @@ pub enum KeyChange {
     Deleted,
 }
 
-/// Updates the undo rows for the writes of a batch, and their counters.
-pub(super) fn record(overlay: &mut Overlay, kept: &mut KeptState) -> Result<(), Fault> {
-    let (base, mut updates) = (overlay.base(), Vec::new());
+/// Updates the undo rows for the writes of a batch, their counters, and their `index`.
+pub(super) fn record(
+    overlay: &mut Overlay,
+    kept: &mut KeptState,
+    index: &mut IndexedRows,
+) -> Result<(), Fault> {
+    let (base, first) = (overlay.base(), start(kept.generation));
+    let (mut writes, mut digests) = (Vec::new(), Vec::new());
     for table in [Table::Store, Table::Leases] {
-        for (key, after) in overlay.written(table) {
+        for (key, after) in overlay.written_unsorted(table) {
             if table == Table::Leases && key.starts_with(prefixes::KEPT_BY_ROLLBACKS) {
+                index.is_spoiled |= key.starts_with(&first);
                 continue;
             }
             let undo_key = undo_key(kept.generation, table as u8, key);
-            let (sign, row) = match base.get(Table::Leases, &undo_key)? {
-                Some(row) if former_value(&row)? == after.map(|value| &value[..]) => (-1, row),
-                Some(_) => continue,
-                None => match base.get(table, key)? {
-                    before if before.as_deref() == after.map(|value| &value[..]) => continue,
-                    Some(before) => (1, [&[1], &before[..]].concat()),
-                    None => (1, vec![0]),
-                },
-            };
-            kept.rows = kept.rows.saturating_add_signed(if table == Table::Store { sign } else { 0 });
-            kept.bytes = kept.bytes.saturating_add_signed(sign * (undo_key.len() + row.len()) as i64);
-            updates.push((undo_key, (sign > 0).then(|| Bytes::from(row))));
+            digests.push(index.digest(&undo_key));
+            writes.push((table, undo_key, after.map(|value| &value[..])));
         }
     }
+    extend_index(index, base, kept.generation, INDEXED_PER_WRITE * writes.len())?;
+    index.prefetch(&digests);
+    let (mut updates, mut rows, mut bytes) = (Vec::with_capacity(writes.len()), 0, 0);
+    for ((table, undo_key, after), digest) in writes.into_iter().zip(digests) {
+        let Some((sign, row)) = update_of(base, index, table, (&undo_key, digest), after)? else { continue };
+        rows += if table == Table::Store { sign } else { 0 };
+        bytes += sign * (undo_key.len() + row.len()) as i64;
+        updates.push((undo_key, (sign > 0).then(|| Bytes::from(row))));
+    }
+    (kept.rows, kept.bytes) =
+        (kept.rows.saturating_add_signed(rows), kept.bytes.saturating_add_signed(bytes));
+    overlay.reserve(Table::Leases, updates.len());
     updates.into_iter().for_each(|(key, row)| overlay.put(Table::Leases, key, row));
+    Ok(())
+}
+
+/// The undo row that a write adds, with the sign 1, or removes, with -1.
+fn update_of(
+    base: &dyn View,
+    index: &mut IndexedRows,
+    table: Table,
+    (undo_key, digest): (&[u8], KeyDigest),
+    after: Option<&[u8]>,
+) -> Result<Option<(i64, Vec<u8>)>, Fault> {
+    let row = match index.compare(undo_key, digest, after) {
+        UndoRowFact::Differs => return Ok(None),
+        UndoRowFact::Absent => None,
+        UndoRowFact::Nothing => base.get(Table::Leases, undo_key)?,
+    };
+    if let Some(row) = row {
+        let former = former_value(&row)?;
+        if former == after {
+            index.remove(digest);
+            return Ok(Some((-1, row)));
+        }
+        index.insert(digest, former);
+        return Ok(None);
+    }
+    let before = base.get(table, &undo_key[HEADER_BYTES + 1..])?;
+    if before.as_deref() == after {
+        return Ok(None);
+    }
+    index.insert(digest, before.as_deref());
+    Ok(Some((1, before.map_or(vec![0], |before| [&[1], &before[..]].concat()))))
+}
+
+/// Reads further undo rows into an index that lacks some.
+fn extend_index(
+    index: &mut IndexedRows,
+    base: &dyn View,
+    generation: u64,
+    rows_max: usize,
+) -> Result<(), Fault> {
+    let Coverage::Before(next) = &index.coverage else { return Ok(()) };
+    let (from, end) = (start(generation).max(next.clone()), start(generation + 1));
+    let (mut coverage, mut rows, mut bytes) = (Coverage::All, 0, 0);
+    base.try_scan(Table::Leases, Span { start: &from, end: Some(&end) }, |key, row| {
+        if rows == rows_max || bytes >= INDEXED_BYTES_MAX {
+            coverage = Coverage::Before(key.to_vec());
+            return Ok(ControlFlow::Break(()));
+        }
+        (rows, bytes) = (rows + 1, bytes + row.len());
+        index.insert(index.digest(key), former_value(row)?);
+        Ok(ControlFlow::Continue(()))
+    })?;
+    index.coverage = coverage;
     Ok(())
 }
 
@@ -260,10 +327,12 @@ fn former_value(row: &[u8]) -> Result<Option<&[u8]>, Fault> {
 mod tests {
     use std::sync::Arc;
 
-    use proptest::collection::btree_map;
+    use proptest::collection::{btree_map, vec};
     use proptest::prelude::*;
 
     use super::*;
+    use crate::id::StateHash;
+    use crate::machine::versions::{UndoIndex, UndoMemory};
     use crate::machine::view::MemoryView;
 
     fn first_rows(view: &dyn View, span: Span, direction: Direction, limit: usize) -> Vec<(u8, u8)> {
@@ -276,7 +345,52 @@ mod tests {
         rows
     }
 
+    /// The undo rows by their definition: the former value of each key that differs now.
+    fn differences(former: &MemoryView, present: &MemoryView) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let row = |key: u8| {
+            let [before, now] = [former, present].map(|view| view.get(Table::Store, &[key]).unwrap());
+            let row = before.as_ref().map_or(vec![0], |before| vec![1, before[0]]);
+            (before != now).then(|| (undo_key(0, Table::Store as u8, &[key]), row))
+        };
+        (0..20).filter_map(row).collect()
+    }
+
     proptest! {
+        /// A batch is dropped after its run, followed by a restart, or applied as usual.
+        #[test]
+        fn the_index_changes_no_undo_row(
+            rows in btree_map(0..20u8, 0..3u8, 0..15),
+            batches in vec((btree_map(0..20u8, proptest::option::of(0..3u8), 0..5), 0..8), 0..40),
+            is_short: bool,
+        ) {
+            let (mut former, mut kept) = (MemoryView::default(), KeptState::default());
+            for (key, value) in rows {
+                former.put(Table::Store, vec![key], Some(vec![value].into()));
+            }
+            let memory = UndoMemory::new([1; 32], if is_short { || 200 } else { || 1 << 20 });
+            let mut index = UndoIndex::new(memory);
+            let (mut present, mut hash) = (former.clone(), StateHash::default());
+            for (number, (writes, fate)) in (1..).zip(batches) {
+                let (mut overlay, mut counted) = (Overlay::over(Arc::new(present.clone())), kept.clone());
+                for (key, value) in writes {
+                    overlay.put(Table::Store, vec![key], value.map(|value| vec![value].into()));
+                }
+                record(&mut overlay, &mut counted, index.open(0, hash)).unwrap();
+                index.seal(StateHash([number; 32]));
+                match fate {
+                    0 => continue,
+                    1 => index.clear(),
+                    _ => {}
+                }
+                (kept, hash) = (counted, StateHash([number; 32]));
+                present.absorb(&overlay.into_writes());
+                let undo_rows = present.rows().filter(|(table, ..)| *table == Table::Leases);
+                let undo_rows = Vec::from_iter(undo_rows.map(|(_, key, row)| (key.to_vec(), row.to_vec())));
+                prop_assert_eq!(kept.rows, undo_rows.len() as u64);
+                prop_assert_eq!(undo_rows, differences(&former, &present));
+            }
+        }
+
         #[test]
         fn the_kept_view_has_the_rows_from_before_the_upgrade(
             rows in btree_map(0..20u8, 0..3u8, 0..15),
@@ -291,7 +405,7 @@ mod tests {
             for (key, value) in writes {
                 overlay.put(Table::Store, vec![key], value.map(|value| vec![value].into()));
             }
-            record(&mut overlay, &mut kept).unwrap();
+            record(&mut overlay, &mut kept, UndoIndex::default().open(0, StateHash::default())).unwrap();
             present.absorb(&overlay.into_writes());
             let (view, start, end) = (KeptView::new(&present, &kept), [start], end.map(|end| vec![end]));
             let span = Span { start: &start, end: end.as_deref() };
