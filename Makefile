@@ -95,7 +95,7 @@ build-tests: prepare
 PROJECT_SUITES := $(addprefix test-projects-,rust go python js ts c zig)
 SUITES := check-libraries lint doc check-macos test $(PROJECT_SUITES) $(RELEASES:%=test-upgrade-%) $(addprefix test-,auction \
 	system typed sqlite rust go python javascript other-guests programs compilers packages s3 disks console deploy libraries bindings peers \
-	applications guides java public web simulation clients kubernetes races interpreter crate install package)
+	applications guides capacity java public web simulation clients kubernetes races interpreter crate install package)
 
 .PHONY: test-all
 test-all: ## run every check and suite, and list their results (as root; hours; SUITES='test-s3 test-go' selects)
@@ -294,6 +294,10 @@ test-guides: prepare ## follow the README, docs/kv.md and docs/contract.md, and 
 	tests/guests/install rust c
 	$(TESTED_BUILD)
 	$(GUIDES) $(or $(ARGS),readme kv large)
+
+.PHONY: test-capacity
+test-capacity: prepare ## keep a machine busy until doctor warns of it
+	$(CARGO_TEST) --test cli -- --ignored operations::capacity
 
 .PHONY: test-auction
 test-auction: prepare ## drive examples/auction and the React hooks in headless Chromium

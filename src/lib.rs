@@ -66,6 +66,9 @@ pub use statehouse_internal_client::client::{LiveQueries, LiveQuery};
 
 #[doc(inline)]
 pub use statehouse_internal_core::kv;
+#[cfg(feature = "server")]
+#[doc(inline)]
+pub use statehouse_internal_core::memory::set_memory_budget;
 pub mod types;
 
 #[cfg(feature = "server")]
@@ -79,7 +82,7 @@ pub use self::released::*;
 use statehouse_internal_client::{address, diagnosis, messages};
 #[cfg(feature = "server")]
 use {
-    statehouse_internal_core::construct,
+    statehouse_internal_core::{construct, memory},
     statehouse_internal_runtime::{interface, json, tables},
     statehouse_internal_server::{fd_limit, service},
     statehouse_internal_toolchain as toolchain,

@@ -50,6 +50,7 @@ mod log_filter;
 mod machine;
 mod man;
 mod member;
+mod memory_budget;
 mod message_effects;
 mod module;
 mod outbox;

@@ -15,7 +15,7 @@ use super::public_port::PublicPort;
 use super::restart;
 use super::telemetry::Collector;
 use super::tls::{self, NodeTls};
-use super::{ExitCode, Global, Usage, client_urls, output, signals, telemetry};
+use super::{ExitCode, Global, Usage, client_urls, memory_budget, output, signals, telemetry};
 use crate::address::{self, host_and_port};
 use crate::api::{self, Server};
 use crate::client::Client;
@@ -81,6 +81,10 @@ pub struct Serve {
     /// [default: none]
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     trusted_proxies: Vec<String>,
+    /// Budget of memory, such as 4GiB, of which all caches and queues are shares [default: the memory of the
+    /// computer or its container]
+    #[arg(long, value_name = "SIZE", value_parser = memory_budget::parse)]
+    memory: Option<u64>,
     /// Begin a new cluster without a machine, unless --etcd needs one
     #[arg(long)]
     no_machine: bool,
@@ -144,10 +148,11 @@ impl Serve {
             return Ok(ExitCode::SUCCESS);
         }
         signals::ignore_hangups()?;
-        let (file, later) = self.merged()?;
+        let (mut file, later) = self.merged()?;
         let name = file.name.as_deref().unwrap_or(lifecycle::NODE_NAME);
         let collector = file.otlp.as_deref().map(|address| Collector { address, node: name });
         let _export = telemetry::start(global, "info", collector)?;
+        let _allocator = memory_budget::apply(&later, &mut file.limits);
         let data_dir = file.data_dir.clone().ok_or_else(|| {
             Usage("no data directory: give --data-dir, or `data_dir` in the file of --config".into())
         })?;
@@ -237,7 +242,10 @@ impl Serve {
             ..file
         };
         let trusted_proxies = list(&self.trusted_proxies, later.trusted_proxies);
-        Ok((file, LaterSettings { trusted_proxies, ..later }))
+        Ok((
+            file,
+            LaterSettings { trusted_proxies, memory_bytes: self.memory.or(later.memory_bytes), ..later },
+        ))
     }
 }
 

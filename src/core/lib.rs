@@ -15,6 +15,8 @@ pub mod kv_requests;
 pub mod limit;
 pub mod machine;
 #[cfg(feature = "server")]
+pub mod memory;
+#[cfg(feature = "server")]
 pub mod priority;
 pub mod thread_safe;
 pub mod time;

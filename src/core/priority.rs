@@ -126,6 +126,21 @@ pub fn own_processor_time() -> Duration {
     read_clock(libc::CLOCK_PROCESS_CPUTIME_ID)
 }
 
+/// How often the calling thread has slept, for instance to wait for the disk. Only Linux reports it.
+#[cfg(target_os = "linux")]
+pub fn thread_sleeps() -> Option<u64> {
+    // SAFETY: all fields are integers.
+    let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
+    // SAFETY: the call writes only to `usage`.
+    let result = unsafe { libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage) };
+    usage.ru_nvcsw.try_into().ok().filter(|_| result == 0)
+}
+
+#[cfg(not(target_os = "linux"))]
+pub fn thread_sleeps() -> Option<u64> {
+    None
+}
+
 /// The processor time that the calling thread has used.
 pub fn thread_processor_time() -> Duration {
     read_clock(libc::CLOCK_THREAD_CPUTIME_ID)

@@ -4,4 +4,4 @@
 
 pub mod storage;
 
-use statehouse_internal_core::{channel, entry, error, id, machine, priority, time};
+use statehouse_internal_core::{channel, entry, error, id, machine, memory, priority, time};

@@ -8,12 +8,14 @@ pub mod path;
 use std::borrow::Cow;
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use crate::address;
+use crate::memory::BUDGET_BYTES_MIN;
 use crate::tls::TlsFiles;
 
 /// Default address on which a node listens for clients, and at which clients look for a node.
@@ -144,7 +146,7 @@ section! {
         stream_watches_max: u32 = 10_000, 1, 1_000_000;
         /// Maximum size of the events that wait to be sent, for all watches together: three quarters in
         /// queues, a quarter read from disk. A watch that finds no room reads from disk, one revision at a
-        /// time.
+        /// time. With less than about 3 GiB of memory, the default is lower: 2 % of it.
         watch_queue_bytes_max: u64 = 64 << 20, 1 << 20, 64 << 30;
         /// A watch that asked for progress notifications gets one after this time without events.
         watch_progress_ms: u64 = 10_000, 10, 3_600_000;
@@ -319,6 +321,10 @@ pub struct ConfigFile {
 /// The keys that came after release 0.4.0, whose [`ConfigFile`] cannot gain a field.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LaterSettings {
+    /// `memory_bytes`
+    pub memory_bytes: Option<u64>,
+    /// Whether the file has `limits.watch_queue_bytes_max`, whose default follows the memory.
+    pub has_watch_queue_limit: bool,
     /// `listen.trusted_proxies`
     pub trusted_proxies: Vec<String>,
     /// `listen.public`
@@ -404,8 +410,8 @@ impl ConfigFile {
 }
 
 /// Top-level keys and tables, for error messages.
-const ROOT_KEYS: &str = "data_dir, name, zone, bootstrap, first_machine, join, otlp, [listen], [tls], \
-    [audit], [backup], [limits], [guests], [storage]";
+const ROOT_KEYS: &str = "data_dir, name, zone, bootstrap, first_machine, join, otlp, memory_bytes, \
+    [listen], [tls], [audit], [backup], [limits], [guests], [storage]";
 
 /// Keys of `[tls]`, for error messages.
 const TLS_KEYS: &str =
@@ -446,7 +452,13 @@ impl ConfigReader<'_> {
                 "tls" => file.tls = self.tls(value),
                 "audit" => file.audit = self.audit(value),
                 "backup" => file.backup = self.backup(value),
-                "limits" => file.limits = self.section(value),
+                "memory_bytes" => {
+                    self.later.memory_bytes = self.number("memory_bytes", BUDGET_BYTES_MIN..=1 << 50, value);
+                }
+                "limits" => {
+                    file.limits = self.section(value);
+                    self.later.has_watch_queue_limit = value.get_ref().get("watch_queue_bytes_max").is_some();
+                }
                 "guests" => file.guests = self.section(value),
                 "storage" => file.storage = self.section(value),
                 other => {
@@ -562,7 +574,9 @@ impl ConfigReader<'_> {
         let name = key.get_ref().as_ref();
         match T::SETTINGS.iter().find(|setting| setting.name == name) {
             Some(setting) => {
-                if let Some(number) = self.number(T::NAME, setting, value) {
+                if let Some(number) =
+                    self.number(&format!("{}.{name}", T::NAME), setting.min..=setting.max, value)
+                {
                     (setting.set)(section, number);
                 }
             }
@@ -575,17 +589,15 @@ impl ConfigReader<'_> {
         }
     }
 
-    fn number<T>(&mut self, section: &str, setting: &Setting<T>, value: &Spanned<DeValue>) -> Option<u64> {
-        let Setting { name, min, max, .. } = setting;
-        let key = format!("{section}.{name}");
-        let expected = format!("a whole number from {min} to {max}");
+    fn number(&mut self, key: &str, range: RangeInclusive<u64>, value: &Spanned<DeValue>) -> Option<u64> {
+        let expected = format!("a whole number from {} to {}", range.start(), range.end());
         let Some(integer) = value.get_ref().as_integer() else {
-            self.wrong_type(&key, value, &expected);
+            self.wrong_type(key, value, &expected);
             return None;
         };
         let digits = integer.as_str();
         match u64::from_str_radix(digits, integer.radix()) {
-            Ok(number) if (*min..=*max).contains(&number) => Some(number),
+            Ok(number) if range.contains(&number) => Some(number),
             _ => {
                 self.error(value.span().start, format!("`{key}` is {digits}; it must be {expected}"));
                 None

@@ -23,7 +23,7 @@ const LAYERS: &[&[&[&str]]] = &[
     &[
         &["machine", "kv_requests", "entry"],
         &["error"],
-        &["id", "kv", "time", "channel", "priority", "limit", "thread_safe", "construct"],
+        &["id", "kv", "time", "channel", "priority", "limit", "memory", "thread_safe", "construct"],
     ],
     &[&["raft"]],
     &[&["storage"]],
@@ -45,7 +45,7 @@ const FORBIDDEN: [(&str, &[&str]); 8] = [
     ("backup", &["raft", "storage", "wasm", "trial", "client"]),
     ("catalog", &["wasm", "trial", "proto", "client"]),
     ("cli", &["raft", "storage", "net", "watch"]),
-    ("machine", &["time", "channel", "priority"]),
+    ("machine", &["time", "channel", "priority", "memory"]),
     ("net", &["storage", "wasm", "trial", "proto", "client"]),
     ("node", &["proto", "client"]),
     ("watch", &["wasm", "trial", "proto", "client"]),

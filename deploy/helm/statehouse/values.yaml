@@ -12,6 +12,7 @@ storage:
   size: 20Gi
   className: ""
 
+# The caches follow `limits.memory`. Without a limit they follow the host, and shrink when it runs short.
 resources:
   requests:
     cpu: 500m

@@ -35,7 +35,13 @@ pub fn to_json(figures: &GetFiguresResponse) -> Value {
         "functions": Vec::from_iter(figures.functions.iter().map(function)),
         "since_ms": (figures.since_ms != 0).then_some(figures.since_ms),
         "missing_nodes": figures.missing_nodes,
+        "core_share": figures.core_share,
     })
+}
+
+/// The line with the share of its core that the machine uses.
+pub fn core_line(figures: &GetFiguresResponse) -> Option<String> {
+    figures.core_share.map(|share| format!("core      {:.0} % busy in the last minute", 100.0 * share))
 }
 
 /// Prints the table after an empty line, if there have been any calls.

@@ -569,6 +569,7 @@ fn show_whole(
     show(global, machine, names)?;
     let mut lines = rollback::show_lines(versions.as_ref());
     lines.extend(outbox::show_lines(status.as_ref(), crashes.as_ref()));
+    lines.extend(figures.and_then(figures::core_line));
     if !lines.is_empty() {
         output::line(format_args!("\n{}", lines.join("\n")))?;
     }

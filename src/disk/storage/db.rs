@@ -19,7 +19,9 @@ use rocksdb::{
     WriteBatch, WriteOptions,
 };
 
-use self::options::{FamilyOptions, leases_options, log_options, state_options};
+use self::options::{
+    BlockCaches, FamilyOptions, compaction_threads, flush_threads, leases_options, log_options, state_options,
+};
 use super::atomic_file::io_fault;
 use super::directory::DirectoryLock;
 use super::manifest;
@@ -28,19 +30,21 @@ use crate::error::{Error, Fault, REPAIR};
 use crate::machine::view::{Direction, Visitor};
 use crate::priority::{lengthen_slices_of, threads_give_way};
 use crate::storage::damage::{DamageRecord, NEXT_START, READ_ALONE, is_damage, is_read_error};
+pub use crate::storage::db::disk_waits::with_disk_waits;
 pub use crate::storage::db::files::{FileError, FileReader, TableFile};
 pub use crate::storage::db::sst::{IncomingFile, SortedFile};
 
 mod compaction;
+mod disk_waits;
 mod files;
 mod options;
 mod sst;
 #[cfg(test)]
 mod tests;
 
-/// Threads for flushes, and as many for compactions. All databases of the process share them, and each uses
-/// one of a kind: the log must not wait while the state is compacted.
-const BACKGROUND_THREADS: i32 = 2;
+/// All databases of the process share RocksDB's threads. The log gets one more of each kind, so that it
+/// need not wait while the state is compacted.
+const LOG_THREADS: i32 = 1;
 
 /// A column family, by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -164,11 +168,17 @@ impl Db {
         compactions: Compactions,
     ) -> Result<Db, Error> {
         manifest::restore_pointer(path).map_err(|e| io_fault("mending", path, &e))?;
-        let mut options = state_options(sizes).map_err(|e| open_error("state", path, &e))?;
+        let caches = BlockCaches::new(sizes.block_cache_bytes);
+        let mut options = state_options(sizes, &caches).map_err(|e| open_error("state", path, &e))?;
         compaction::fit_to_disk(&mut options, path);
         options.set_disable_auto_compactions(compactions == Compactions::Off);
-        let leases = Some(leases_options(&options, sizes));
-        let db = Db::open("state", path, FamilyOptions { common: options, leases }, families);
+        let leases = Some(leases_options(&options, &caches));
+        let db = Db::open(
+            "state",
+            path,
+            FamilyOptions { common: options, leases, caches: Some(caches) },
+            families,
+        );
         if let Err(why) = &db
             && let problem = why.to_string()
             && (matches!(why, Error::Damaged(_)) || is_read_error(&problem))
@@ -193,8 +203,8 @@ impl Db {
     ) -> Result<Db, Error> {
         check_list(name, path)?;
         let mut threads = Env::new().map_err(|e| open_error(name, path, &e))?;
-        threads.set_background_threads(BACKGROUND_THREADS);
-        threads.set_high_priority_background_threads(BACKGROUND_THREADS);
+        threads.set_background_threads(compaction_threads() + LOG_THREADS);
+        threads.set_high_priority_background_threads(flush_threads() + LOG_THREADS);
         let families = std::iter::once(FamilyName::DEFAULT).chain(families.iter().copied());
         let families =
             families.map(|family| ColumnFamilyDescriptor::new(family.0, options.of(family).clone()));
@@ -218,6 +228,15 @@ impl Db {
     /// Keeps the data directory locked until the last reader of the database is dropped.
     pub fn hold(&self, hold: DirectoryLock) {
         self.hold.get_or_init(|| hold);
+    }
+
+    /// Changes the sizes of the state's caches: that of all families but [`FamilyName::LEASES`], and that
+    /// family's. Frees the excess at once.
+    pub fn resize_caches(&self, common_bytes: usize, leases_bytes: usize) {
+        if let Some(BlockCaches { mut common, mut leases }) = self.options.caches.clone() {
+            common.set_capacity(common_bytes);
+            leases.set_capacity(leases_bytes);
+        }
     }
 
     pub fn compactions(&self) -> Compactions {
@@ -339,7 +358,8 @@ impl Db {
         options: &ReadOptions,
     ) -> Result<Option<Vec<u8>>, Fault> {
         self.begin_call()?;
-        let found = self.db.get_pinned_cf_opt(self.family(family)?, key, options);
+        let family = self.family(family)?;
+        let found = disk_waits::timed(|| self.db.get_pinned_cf_opt(family, key, options));
         found.map(|row| row.map(|value| value.to_vec())).map_err(|e| self.fail_read(&e))
     }
 
@@ -356,10 +376,10 @@ impl Db {
             options.set_readahead_size(READAHEAD_BYTES);
         }
         let mut rows = self.db.raw_iterator_cf_opt(self.family(scan.family)?, options);
-        match scan.direction {
+        disk_waits::timed(|| match scan.direction {
             Direction::Forward => rows.seek_to_first(),
             Direction::Backward => rows.seek_to_last(),
-        }
+        });
         while let Some((key, value)) = rows.item() {
             if let ControlFlow::Break(()) = visit(key, value) {
                 break;

@@ -33,6 +33,7 @@ pub use self::packed::PackedRows;
 use self::row_cache::{RowAt, RowCache, Version};
 use self::view::{MachineRows, MachineView, TableScan};
 use self::write_behind::{DrainThread, SharedLayers, WriteBehind};
+pub use super::db::with_disk_waits;
 use super::db::{Changes, Compactions, Db, DbOptions, Durability, FamilyName, IncomingFile, SortedFile};
 use super::directory::DirectoryLock;
 use super::space::DiskSpace;
@@ -77,6 +78,8 @@ const DRAIN_SHARE: usize = 8;
 /// Rows in memory take at most one part in this many of the disk's size, or else the minimum.
 const FLUSH_SHARE: u64 = 128;
 const FLUSH_BYTES_MIN: usize = 1 << 20;
+/// They exceed the usual size only up to one part in this many of the free space at the start.
+const FREE_SHARE: u64 = 16;
 
 /// Memory and file limits of the state database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,11 +104,22 @@ impl StateSizes {
     /// Lowers the memory for rows on a disk of a few gigabytes. A flush writes it as whole files, and both a
     /// compaction and a salvage need room for several of those.
     fn fitted_to(self, directory: &Path) -> StateSizes {
-        let disk_bytes =
-            directory.ancestors().find_map(DiskSpace::of).map_or(u64::MAX, |disk| disk.total_bytes);
-        let bytes_max = usize::try_from(disk_bytes / FLUSH_SHARE).unwrap_or(usize::MAX).max(FLUSH_BYTES_MIN);
+        let Some(disk) = directory.ancestors().find_map(DiskSpace::of) else { return self };
+        let usual_bytes = StateSizes::default().write_buffer_bytes as u64;
+        let bytes_max = (disk.total_bytes / FLUSH_SHARE).min(usual_bytes.max(disk.free_bytes / FREE_SHARE));
+        let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX).max(FLUSH_BYTES_MIN);
         StateSizes { write_buffer_bytes: self.write_buffer_bytes.min(bytes_max), ..self }
     }
+}
+
+/// The memory of the state's caches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CacheSizes {
+    /// For the blocks with the rows of guests, and for those with sessions, idempotency keys and undo rows.
+    pub block_bytes: usize,
+    pub host_block_bytes: usize,
+    /// For single rows.
+    pub row_bytes: usize,
 }
 
 /// The state of all machines on this node.
@@ -113,6 +127,7 @@ pub struct StateDb {
     db: Arc<Db>,
     buffers: Arc<WriteBehind>,
     _drain_thread: DrainThread,
+    write_buffer_bytes: usize,
     cache: Arc<RowCache>,
     progress: Mutex<Progress>,
     places: Mutex<KeyPrefixes>,
@@ -188,6 +203,7 @@ impl StateDb {
             db,
             buffers,
             _drain_thread,
+            write_buffer_bytes,
             cache: Arc::new(RowCache::new(block_cache_bytes / 2, crate::time::seed())),
             progress: Mutex::new(Progress { unflushed: BTreeMap::new(), durable }),
             places: Mutex::new(places),
@@ -204,6 +220,13 @@ impl StateDb {
     /// Keeps the data directory locked until the last view is dropped.
     pub fn hold(&self, hold: DirectoryLock) {
         self.db.hold(hold);
+    }
+
+    /// Changes the sizes of the caches, and frees the excess.
+    #[doc(hidden)]
+    pub fn resize_caches(&self, sizes: CacheSizes) {
+        self.db.resize_caches(sizes.block_bytes, sizes.host_block_bytes);
+        self.cache.resize(sizes.row_bytes);
     }
 
     /// A view of a machine's latest rows, which shows later writes, too: for the thread that writes them.
@@ -406,6 +429,27 @@ impl StateDb {
     #[doc(hidden)]
     pub fn limit_backlog(&self, is_short: bool) -> Result<(), Fault> {
         FAMILIES.into_iter().try_for_each(|family| self.db.limit_backlog(family, is_short))
+    }
+
+    /// Runs only as many compactions at a time as the disk has room for. `threads` is their present number,
+    /// or 0 at first.
+    #[doc(hidden)]
+    pub fn fit_compactions(&self, threads: &mut i32) -> Result<(), Fault> {
+        let fitting = self.db.fitting_threads(self.free_bytes().unwrap_or(u64::MAX));
+        if std::mem::replace(threads, fitting) == fitting {
+            Ok(())
+        } else {
+            self.db.set_compaction_threads(fitting)
+        }
+    }
+
+    /// The memory for rows beyond the usual size, once the node has written enough to need it. A start on a
+    /// full disk must be able to flush these rows too.
+    #[doc(hidden)]
+    pub fn extra_buffer_bytes(&self) -> usize {
+        let usual_bytes = StateSizes::default().write_buffer_bytes;
+        let is_needed = self.buffers.written_bytes() > usual_bytes / 2;
+        if is_needed { self.write_buffer_bytes.saturating_sub(usual_bytes) } else { 0 }
     }
 
     /// Ends running compactions, after the last write.

@@ -359,6 +359,9 @@ fn limit_self(limits: CompileLimits) -> Result<(), String> {
     // The soft limit ends the process with a signal that shows the reason; the hard limit kills it.
     limit(Resource::Cpu, seconds_max, seconds_max + 5)?;
     limit(Resource::Core, 0, 0)?;
+    // If their container runs out of memory, Linux then ends this process instead of the node. Without
+    // `/proc`, it ends the larger one.
+    drop(std::fs::write("/proc/self/oom_score_adj", "1000"));
     // If the node is killed, so is this process.
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))

@@ -22,6 +22,7 @@ use super::heap;
 use super::limits::{self, InstancePermit, Memories};
 use crate::error::Fault;
 use crate::limit::{Limit, Permit};
+use crate::memory::{self, Share};
 
 /// The version of wasmtime that `Cargo.toml` pins. A test compares the two.
 pub const WASMTIME_VERSION: &str = "48.0.11";
@@ -106,17 +107,9 @@ const KEPT_BYTES_MAX_WITHOUT_SCAN: usize = 512 << 10;
 /// The same for a table. That of a Python machine has 45 KiB.
 const KEPT_TABLE_BYTES_MAX: usize = 64 << 10;
 
-/// While this many slots that were used before are free, the pool takes no new one.
-const FREE_SLOTS_MAX: u32 = 32;
-
-/// Idle instances for queries may take one part in this many of the process's memory, and so may prepared
-/// ones.
-const WARM_SHARE: usize = 8;
-
-/// The most bytes that the slots of all prepared instances may have kept.
-fn prepared_bytes_max() -> usize {
-    (super::memory::available_bytes() / WARM_SHARE).min(768 << 20)
-}
+/// While this many slots that were used before are free, the pool takes no new one. With little memory they
+/// are fewer, since each keeps its written pages.
+const FREE_SLOTS_MAX: usize = 32;
 
 /// The WebAssembly features of the contract: what [`validate`](super::validate) checks and the engine
 /// compiles.
@@ -295,8 +288,8 @@ impl Engine {
                 larger: Mutex::default(),
                 prepared: limits::InstanceLimit::new(settings.instances_max / 4),
                 warm: limits::InstanceLimit::new(settings.query_instances_max),
-                warm_bytes: Limit::new(super::memory::available_bytes() / WARM_SHARE),
-                prepared_bytes: Limit::new(prepared_bytes_max()),
+                warm_bytes: Limit::new(Share::IdleInstances.planned_bytes()),
+                prepared_bytes: Limit::new(Share::PreparedInstances.planned_bytes()),
                 kept_bytes_max,
                 interrupted,
                 ticker,
@@ -364,7 +357,7 @@ impl Engine {
     /// Takes the permits for an instance that is created ahead of its batch, if they are free.
     pub(super) fn permit_prepared(&self, memories: Memories) -> Option<(InstancePermit, Permit)> {
         let kept_bytes = memories.count * memories.initial_bytes_max.min(self.shared.kept_bytes_max);
-        let bytes = self.shared.prepared_bytes.take(kept_bytes).ok()?;
+        let bytes = take_bytes(&self.shared.prepared_bytes, kept_bytes)?;
         Some((self.shared.prepared.take_for(memories)?, bytes))
     }
 
@@ -375,8 +368,12 @@ impl Engine {
 
     /// Takes the permit for the memory of an idle instance, if so much is free.
     pub(super) fn permit_warm_bytes(&self, bytes: usize) -> Option<Permit> {
-        self.shared.warm_bytes.take(bytes).ok()
+        take_bytes(&self.shared.warm_bytes, bytes)
     }
+}
+
+fn take_bytes(limit: &Limit, bytes: usize) -> Option<Permit> {
+    limit.take_up_to(bytes, memory::reduced(limit.max()) as u64).ok()
 }
 
 /// Creates an engine that can only compile. It reserves no address space for instances, so this is fast.
@@ -505,7 +502,8 @@ fn pool(settings: &EngineSettings, kept_bytes_max: usize) -> PoolingAllocationCo
     pool.max_core_instance_size(limits::CORE_INSTANCE_BYTES_MAX);
     pool.max_component_instance_size(limits::COMPONENT_INSTANCE_BYTES_MAX);
     pool.linear_memory_keep_resident(kept_bytes_max).table_keep_resident(KEPT_TABLE_BYTES_MAX);
-    pool.max_unused_warm_slots(FREE_SLOTS_MAX);
+    let free_slots = Share::IdleInstances.planned_bytes() / kept_bytes_max;
+    pool.max_unused_warm_slots(free_slots.clamp(4, FREE_SLOTS_MAX) as u32);
     // Resets only the pages that were written, if the kernel can list them (Linux from 6.7).
     pool.pagemap_scan(Enabled::Auto);
     pool
@@ -558,7 +556,7 @@ mod tests {
 
         let (large, script) = (engine(1_024), Memories { count: 1, initial_bytes_max: 20 << 20 });
         let prepared = Vec::from_iter(std::iter::from_fn(|| large.permit_prepared(script))).len();
-        assert_eq!(prepared, (prepared_bytes_max() / large.shared.kept_bytes_max).min(256));
+        assert_eq!(prepared, (Share::PreparedInstances.bytes() / large.shared.kept_bytes_max).min(256));
     }
 
     #[test]

@@ -15,7 +15,7 @@
 //!   warm instances for queries; `parts`: the second part of a query with an access function
 //! - `shared`: compiles a component in parts, for development; `prepare`: rewrites components during a build;
 //!   `binary`: the sections that these rewrite
-//! - `memory`: the memory that the process may use; `heap`: the rules for WasmGC and exceptions
+//! - `heap`: the rules for WasmGC and exceptions
 //! - `epoch`: advances wasmtime's epochs, which enforce time limits
 //! - `bindings`: the types of the contract; `host`: its functions; `wasi`: the small deterministic part of
 //!   WASI; `store_data`: the data in an instance's wasmtime store
@@ -25,7 +25,6 @@ pub mod describe;
 pub mod engine;
 pub mod instance;
 pub mod limits;
-pub mod memory;
 pub mod module;
 pub mod prepare;
 pub mod query;

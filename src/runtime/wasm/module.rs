@@ -11,7 +11,7 @@ use wasmtime::component::Linker;
 use super::bindings::{resident, stored};
 use super::engine::{DRAFT_MARK, Engine};
 use super::instance::{GuestSettings, Live, WasmGuest};
-use super::limits::{INSTANTIATION_FUEL, Memories};
+use super::limits::{INSTANTIATION_FUEL, InstancePermit, Memories};
 use super::query::QueryPool;
 use super::shared::{self, Parts};
 use super::store_data::Data;
@@ -125,6 +125,22 @@ impl LoadedComponent {
     /// they used.
     pub fn wasm_guest(&self, seed: [u8; 32], settings: GuestSettings) -> WasmGuest {
         WasmGuest::new(self.clone(), seed, settings)
+    }
+
+    /// Like [`guest`](Module::guest), for one instance whose work is optional. It counts as an idle one, so
+    /// that it never takes the place of a batch's, and its memories grow by at most `growth_bytes_max`.
+    #[doc(hidden)]
+    pub fn spare_guest(
+        &self,
+        seed: [u8; 32],
+        settings: GuestSettings,
+        growth_bytes_max: usize,
+    ) -> Option<(Box<dyn Guest>, InstancePermit)> {
+        let memories = self.memories();
+        let permit = self.engine().permit_warm(memories)?;
+        let needed_bytes = memories.count * memories.initial_bytes_max + growth_bytes_max;
+        let memory_bytes_max = settings.memory_bytes_max.min(needed_bytes);
+        Some((self.guest(seed, GuestSettings { memory_bytes_max, ..settings }), permit))
     }
 
     /// Creates the pool of warm instances for the queries of one machine.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::config;
 use crate::fd_limit;
+use crate::memory::Share;
 use crate::messages::JoinTarget;
 use crate::storage::state::StateSizes;
 use crate::tls::TlsFiles;
@@ -153,7 +154,9 @@ const SHORT_QUERY_TIME: Duration = Duration::from_millis(10);
 impl NodeConfig {
     /// A node called `name` in `data_dir`, with defaults for everything else.
     pub fn new(data_dir: impl Into<PathBuf>, name: impl Into<String>) -> NodeConfig {
-        let (limits, guests) = (config::Limits::default(), config::Guests::default());
+        let watch_queue_bytes_max = Share::WatchQueues.planned_bytes() as u64;
+        let limits = config::Limits { watch_queue_bytes_max, ..config::Limits::default() };
+        let guests = config::Guests::default();
         NodeConfig::with_settings(data_dir, name, &limits, &guests, &config::Storage::default())
     }
 
@@ -188,7 +191,7 @@ impl NodeConfig {
             flush_interval_ms: storage.flush_interval_ms,
             resident_snapshot_entries: storage.resident_snapshot_entries,
             leader_wait_ms: 10_000,
-            leader_wait_bytes_max: 64 << 20,
+            leader_wait_bytes_max: Share::Records.planned_bytes().max(2 * to_usize(limits.command_bytes_max)),
             tick_ms: 100,
             log_keep_entries: storage.log_keep_entries,
             log_keep_bytes: storage.log_keep_bytes,
@@ -210,7 +213,23 @@ impl NodeConfig {
     }
 
     pub(super) fn state_sizes(&self) -> StateSizes {
-        StateSizes { open_files_max: fd_limit::for_state(), ..StateSizes::default() }
+        // A disk that has just become full must still have room for a flush.
+        let room_bytes = usize::try_from(self.disk_free_bytes_min / 4).unwrap_or(usize::MAX);
+        let flushed_bytes_max = room_bytes.max(StateSizes::default().write_buffer_bytes);
+        StateSizes {
+            write_buffer_bytes: Share::StateBuffers.planned_bytes().min(flushed_bytes_max),
+            block_cache_bytes: Share::Blocks.planned_bytes(),
+            open_files_max: fd_limit::for_state(),
+        }
+    }
+
+    /// The memory for the answers of repeated queries. It follows a limit on watches that differs from its
+    /// default.
+    pub(super) fn query_cache_bytes(&self) -> usize {
+        match self.watch_queue_bytes_max == Share::WatchQueues.planned_bytes() {
+            true => Share::Answers.planned_bytes(),
+            false => self.watch_queue_bytes_max.saturating_mul(2),
+        }
     }
 
     pub(super) fn engine_settings(&self) -> EngineSettings {

@@ -4,6 +4,7 @@
 
 mod access;
 mod bindings;
+mod capacity;
 mod damage;
 mod guards;
 mod hardware;
@@ -37,6 +38,7 @@ use super::replica::registry::Registry;
 use super::replica::snapshot_findings::way_out;
 use crate::error::Error;
 use crate::id::NodeId;
+use crate::memory;
 use crate::messages::HealthCheck;
 use crate::storage::directory::Directory;
 use crate::storage::space::DiskSpace;
@@ -106,6 +108,8 @@ impl Health {
             ("halted", self.halted_machines()),
             ("tie", self.tied_machines()),
             ("lag", self.lagging_replicas()),
+            ("core", self.busy_machines()),
+            ("memory", capacity::short_memory()),
             ("disk", self.low_disk()),
             ("disk_speed", self.slow_disk()),
             ("damage", self.damage().or_else(|| self.kept_files())),
@@ -158,6 +162,9 @@ impl Health {
         metrics.apply_lag.set(self.lags().first().map_or(0.0, |(_, lag_ms)| *lag_ms as f64 / 1e3));
         metrics.log_write_pending.set(context.log.disk_speed().pending_ms as f64 / 1e3);
         metrics.disk_slow.set(context.vitals.is_slow().into());
+        metrics.memory_budget_bytes.set(memory::budget_bytes() as i64);
+        metrics.memory_used_bytes.set(memory::used_and_usable_bytes().map_or(0, |(used, _)| used as i64));
+        metrics.memory_halvings.set(memory::halvings().into());
         metrics.damage.set(self.damage().is_some().into());
         metrics
             .clock_offset

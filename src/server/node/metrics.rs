@@ -62,6 +62,7 @@ pub struct Metrics {
     pub functions: Arc<FunctionMetrics>,
     /// Batches that ran before their commit.
     pub(super) batches_speculated: Counter,
+    pub(super) prefetch_trials: Counter,
     /// Writes of the log by the thread of a client's connection.
     pub(super) log_inline_writes: Counter,
     operations_applied: Counter,
@@ -158,6 +159,9 @@ pub struct HealthMetrics {
     pub log_write_pending: Gauge<f64, std::sync::atomic::AtomicU64>,
     pub disk_slow: Gauge,
     pub damage: Gauge,
+    pub memory_budget_bytes: Gauge,
+    pub memory_used_bytes: Gauge,
+    pub memory_halvings: Gauge,
     pub scrubs: Counter,
     pub clock_offset: Gauge<f64, std::sync::atomic::AtomicU64>,
     pub backup_interval: Gauge,
@@ -182,6 +186,9 @@ impl HealthMetrics {
             &self.groups_without_majority,
         );
         gauge("disk_used_percent", "The used part of the disk", &self.disk_used_percent);
+        gauge("memory_budget_bytes", "The node's budget of memory", &self.memory_budget_bytes);
+        gauge("memory_used_bytes", "Memory that counts against the budget", &self.memory_used_bytes);
+        gauge("memory_halvings", "How often a lack of memory has halved the caches", &self.memory_halvings);
         gauge("disk_full", "Whether the disk is so full that only deletions are accepted", &self.disk_full);
         gauge(
             "certificate_expiry_timestamp_seconds",
@@ -358,6 +365,7 @@ impl Default for Metrics {
             of_machines: MachineMetrics::default(),
             functions: Arc::default(),
             batches_speculated: Counter::default(),
+            prefetch_trials: Counter::default(),
             log_inline_writes: Counter::default(),
             operations_applied: Counter::default(),
             batch_operations: Histogram::new(exponential_buckets(1.0, 2.0, 14)),
@@ -400,6 +408,8 @@ impl Metrics {
         registry.register("batch_operations", "Operations in a batch", self.batch_operations.clone());
         let help = "Batches that a leader ran while it waited for their commit";
         registry.register("batches_speculated", help, self.batches_speculated.clone());
+        let help = "Commands that ran once before their turn, to load their rows from a slow disk";
+        registry.register("prefetch_trials", help, self.prefetch_trials.clone());
         let help = "Writes of the log by the thread of a lone client's connection";
         registry.register("log_inline_writes", help, self.log_inline_writes.clone());
         let help = "Time to apply a batch, including the state write and the new view";

@@ -253,6 +253,7 @@ impl Reports {
             let state_bytes = sizes.of(group, state.applied.index, || open.file_bytes(context));
             let usage = MachineUsage {
                 state_bytes,
+                busy_ms: open.replica.busy.lock().total_ms(),
                 watches: open.watches.used() as u64,
                 ..*open.replica.usage.lock()
             };

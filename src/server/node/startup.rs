@@ -28,6 +28,7 @@ use super::replica::inline_sync::InlineSync;
 use super::replica::leader_wait::LeaderWaitQueue;
 use super::replica::log_holds::LogHolds;
 use super::replica::open::StartupState;
+use super::replica::prefetch::Prefetcher;
 use super::replica::query_cache::QueryCache;
 use super::replica::raft_loop::RaftHandle;
 use super::replica::registry::Registry;
@@ -36,7 +37,7 @@ use super::replica::workers::fairness::Fairness;
 use super::replica::workers::{Pool, Workers};
 use super::threads::Threads;
 use super::upkeep::machine_gc::Removal;
-use super::upkeep::{checkpoint, disk_space, resident_snapshots, standbys};
+use super::upkeep::{checkpoint, disk_space, memory_use, resident_snapshots, standbys};
 use super::work::WorkAccounts;
 use crate::catalog::Catalog;
 use crate::channel;
@@ -44,6 +45,8 @@ use crate::entry::{EntryKind, GroupLog};
 use crate::error::{Error, Fault};
 use crate::id::GroupId;
 use crate::limit::Limit;
+use crate::machine::versions::UndoMemory;
+use crate::memory::Share;
 use crate::raft::{Input, MultiRaftConfig};
 use crate::storage::directory::Directory;
 use crate::storage::log::{LogDb, LogThread};
@@ -98,10 +101,12 @@ pub(super) fn open(config: NodeConfig, Joined { directory, net }: Joined) -> Res
         fairness: Fairness::new([bulk, long]),
         leader_wait: Arc::new(LeaderWaitQueue::new(config.leader_wait_bytes_max, metrics.routed.clone())),
         watch_budget: Budget::new(config.watch_queue_bytes_max),
-        query_cache: QueryCache::new(config.watch_queue_bytes_max, metrics.query_cache.bytes.clone()),
+        query_cache: QueryCache::new(config.query_cache_bytes(), metrics.query_cache.bytes.clone()),
         incoming: Mutex::default(),
         speculations: Limit::new(SPECULATIONS_MAX),
         inline_sync: InlineSync::default(),
+        undo_memory: UndoMemory::new(time::secret(), || Share::UndoIndexes.bytes()),
+        prefetcher: Prefetcher::new(metrics.prefetch_trials.clone()),
         effect_budget: EffectBudget::default(),
         crash_reasons: Default::default(),
         log_buffers: Default::default(),
@@ -171,6 +176,7 @@ fn start_threads(
         resident_snapshots::start(config.resident_snapshot_entries, context.clone(), registry.clone())?;
     let (removal, removing) = Removal::start(context.clone())?;
     let threads = Threads {
+        memory_monitor: memory_use::start_monitor(context.clone())?,
         disk_monitor: disk_space::start_monitor(config, context.clone())?,
         reclaimer: disk_space::start_reclaimer(context.clone(), registry.clone())?,
         standbys: standbys::start(context.clone(), registry.clone())?,
@@ -205,6 +211,7 @@ fn raft_config(config: &NodeConfig, directory: &Directory) -> MultiRaftConfig {
     let command_bytes_max = usize::try_from(config.limits.command_bytes_max).unwrap_or(usize::MAX);
     raft_config.batch_bytes_max =
         raft_config.batch_bytes_max.max(command_bytes_max.saturating_add(OPERATION_OVERHEAD_BYTES));
+    raft_config.held_bytes_max = Share::WaitingCommands.planned_bytes().max(2 * raft_config.batch_bytes_max);
     // The peer connections report a silent node, so quiesced groups need no heartbeats.
     raft_config.sleep_after_ticks = if config.peer.is_some() { SLEEP_AFTER_TICKS } else { 0 };
     raft_config

@@ -10,6 +10,7 @@ use crate::storage::log::LogThread;
 
 /// The threads of a node, in the order in which they are stopped.
 pub struct Threads {
+    pub memory_monitor: PeriodicThread,
     pub disk_monitor: PeriodicThread,
     pub standbys: PeriodicThread,
     pub snapshotter: PeriodicThread,
@@ -27,6 +28,7 @@ impl Threads {
     /// Stops all threads: makes a last checkpoint, refuses further requests, applies what is queued, and
     /// closes the log. Blocks.
     pub fn stop(self) {
+        self.memory_monitor.stop();
         self.disk_monitor.stop();
         self.standbys.stop();
         self.snapshotter.stop();
@@ -36,6 +38,7 @@ impl Threads {
         if self.raft_thread.join().is_err() {
             tracing::error!(name = "raft", "a thread of the node panicked");
         }
+        self.context.prefetcher.stop();
         self.context.fairness.end();
         self.heavy_workers.into_iter().for_each(Workers::stop);
         self.workers.stop();

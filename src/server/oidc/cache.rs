@@ -4,11 +4,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::EndUser;
+use crate::memory::Share;
 
 /// The most tokens in each of the two generations.
 pub(super) const GENERATION_TOKENS_MAX: usize = 10_000;
-/// The most bytes of their claims.
-const GENERATION_BYTES_MAX: usize = 32 << 20;
 
 /// The recently used tokens, by their hashes. When the young generation is full, it replaces the old one.
 #[derive(Default)]
@@ -27,7 +26,7 @@ impl TokenCache {
     }
 
     pub fn insert(&mut self, token: blake3::Hash, user: Arc<EndUser>) {
-        if self.young.len() >= GENERATION_TOKENS_MAX || self.young_bytes >= GENERATION_BYTES_MAX {
+        if self.young.len() >= GENERATION_TOKENS_MAX || self.young_bytes >= Share::Records.bytes() / 2 {
             self.young_bytes = 0;
             self.old = std::mem::take(&mut self.young);
         }

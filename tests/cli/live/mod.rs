@@ -15,7 +15,7 @@ use statehouse::kv::messages::RangeRequest;
 use statehouse::{Client, Consistency, Error, Outcome};
 
 use self::stream::{Subscriber, soon};
-use crate::harness::process::{Node, assert_has, component, write_file};
+use crate::harness::process::{Node, assert_has, component, directory, program, serve_arguments, write_file};
 use crate::harness::wait::SOON;
 use crate::text::{guest_text, stored};
 
@@ -60,6 +60,31 @@ async fn subscribers_share_one_run_and_other_writes_cause_none() {
     assert_eq!((metric(&node, "live_answers_total"), metric(&node, "live_runs_total")), (60, 3));
     drop(all);
     SOON.until("the subscriptions end", || metric(&node, "live_subscriptions") == 0);
+}
+
+/// The runs are counted instead of timed, so that a busy computer changes nothing.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_plain_query_does_not_wait_for_the_runs_of_many_subscribers() {
+    const SUBSCRIBERS: u32 = 200;
+    let read = |steps: u32| format!(r#"{{"read":{{"key":0,"steps":{steps},"padding":0}}}}"#);
+    let mut serve_command = program();
+    let folder = directory();
+    serve_arguments(serve_command.env("TOKIO_WORKER_THREADS", "1"), folder.path());
+    let node = Node::start(&mut serve_command).with_machine("m", &component("chores"));
+    let client = Client::new([&node.client]).unwrap();
+    // The first kind fits the short budget, and the second needs a place for long queries.
+    for (steps, count) in [(250_000, "1"), (3_000_000, "2")] {
+        let subscribe = |number| Subscriber::new("m", &[read(steps + number)]).at(&node);
+        let mut all = join_all((0..SUBSCRIBERS).map(subscribe)).await;
+        let before = metric(&node, "live_runs_total");
+        apply(&client, r#"{"add":{"key":0}}"#).await;
+        let plain = client.query("m", read(steps - 1), Consistency::Linearizable).await.unwrap();
+        assert_eq!(plain.outcome.unwrap(), format!("\"{count}\""));
+        let runs = metric(&node, "live_runs_total") - before;
+        assert!(runs < u64::from(SUBSCRIBERS / 2), "it has waited for {runs} runs of {steps} steps");
+        let answer = format!("\"{count}\"");
+        join_all(all.iter_mut().map(|subscriber| subscriber.until(0, &answer))).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

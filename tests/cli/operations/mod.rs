@@ -5,6 +5,7 @@ mod addresses;
 mod aging;
 mod archive;
 mod backups;
+mod capacity;
 mod clocks;
 mod cuts;
 mod damaged_backups;

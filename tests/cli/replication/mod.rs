@@ -4,5 +4,6 @@ mod inline_sync;
 mod killed_nodes;
 mod many_machines;
 pub mod memory;
+mod prefetch;
 mod soak;
 mod speculation;

@@ -2,14 +2,19 @@
 
 use std::path::Path;
 
-use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile, Options, Range, ReadOptions};
+use rocksdb::{BottommostLevelCompaction, CompactOptions, Env, LiveFile, Options, Range, ReadOptions};
 
-use super::{Changes, Compactions, Db, FamilyName};
+use super::options::compaction_threads;
+use super::{Changes, Compactions, Db, FamilyName, LOG_THREADS};
 use crate::error::Fault;
+use crate::priority::threads_give_way;
 use crate::storage::space::DiskSpace;
 
 /// RocksDB's own size of a file. Its first level holds four of them.
 const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// The most files that one compaction rewrites.
+const COMPACTED_FILES_MAX: u64 = 12;
 
 /// The numbers of files in the first level from which RocksDB delays writes, and stops them: its defaults.
 const BACKLOG_FILES: [&str; 2] = ["20", "36"];
@@ -29,7 +34,7 @@ pub(super) fn fit_to_disk(options: &mut Options, path: &Path) {
     let file_bytes = file_bytes_on(path);
     options.set_target_file_size_base(file_bytes);
     options.set_max_bytes_for_level_base(4 * file_bytes);
-    options.set_max_compaction_bytes(12 * file_bytes);
+    options.set_max_compaction_bytes(COMPACTED_FILES_MAX * file_bytes);
 }
 
 fn file_bytes_on(path: &Path) -> u64 {
@@ -61,6 +66,23 @@ impl Db {
         let options = [("level0_slowdown_writes_trigger", delay), ("level0_stop_writes_trigger", stop)];
         let changed = self.db.set_options_cf(self.family(family)?, &options);
         changed.map_err(|e| Fault::new(format!("changing the options of {} failed: {e}", self.describe())))
+    }
+
+    /// The number of compaction threads whose work fits into `free_bytes`, with room to spare.
+    pub(in crate::storage) fn fitting_threads(&self, free_bytes: u64) -> i32 {
+        let (wanted, each_bytes) = (compaction_threads(), COMPACTED_FILES_MAX * self.new_file_bytes());
+        let fitting = i32::try_from(free_bytes / each_bytes / 2).unwrap_or(i32::MAX).max(1);
+        // The log's thread would also serve the state, if that wants more than it has.
+        if fitting >= wanted { wanted + LOG_THREADS } else { fitting }
+    }
+
+    /// Sets the number of compaction threads of all databases.
+    pub(in crate::storage) fn set_compaction_threads(&self, count: i32) -> Result<(), Fault> {
+        let mut threads =
+            Env::new().map_err(|e| Fault::new(format!("cannot reach RocksDB's threads: {e}")))?;
+        threads.set_background_threads(count);
+        threads_give_way("rocksdb:low");
+        Ok(())
     }
 
     /// Adds the deletion of a range to `changes`, and remembers the space that it covers.

@@ -28,16 +28,14 @@ fn number(db: &Db, property: &str) -> u64 {
 #[test]
 fn the_log_is_compacted_during_a_long_compaction_of_the_state() {
     let place = tempfile::tempdir().unwrap();
-    let open_state = |options| {
-        Db::open("state", &place.path().join("state"), FamilyOptions { common: options, leases: None }, &[])
-            .unwrap()
-    };
-    let state = open_state(state_options(SIZES).unwrap());
+    let open_state =
+        |options| Db::open("state", &place.path().join("state"), FamilyOptions::from(options), &[]).unwrap();
+    let state = open_state(state_options(SIZES, &BlockCaches::new(SIZES.block_cache_bytes)).unwrap());
     // Two files with the same keys have to be merged.
     add_file(&state, 2_000);
     add_file(&state, 2_000);
     drop(state);
-    let mut slow = state_options(SIZES).unwrap();
+    let mut slow = state_options(SIZES, &BlockCaches::new(SIZES.block_cache_bytes)).unwrap();
     // Eight seconds: other tests use the same threads, so the log may have to wait for theirs.
     slow.set_ratelimiter(256 << 10, 100_000, 10);
     let state = open_state(slow);

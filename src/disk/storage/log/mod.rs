@@ -41,6 +41,7 @@ use crate::entry::{Entry, GroupLog};
 use crate::error::{Error, Fault, REPAIR};
 use crate::id::{GroupId, Index, Term};
 use crate::machine::view::Direction;
+use crate::memory::Share;
 
 pub use self::row::MembershipRow;
 pub use self::sync_times::DiskSpeed;
@@ -115,7 +116,7 @@ impl LogDb {
         // RocksDB allocates each file of the write-ahead log whole, which would fill a small disk.
         let bytes_max =
             DiskSpace::of(directory).map_or(u64::MAX, |space| (space.total_bytes / 32).max(2 << 20));
-        let write_buffer_bytes = bytes_max.min(LogDbOptions::default().write_buffer_bytes as u64) as usize;
+        let write_buffer_bytes = bytes_max.min(Share::LogBuffers.planned_bytes() as u64) as usize;
         LogDb::open_sized(directory, LogDbOptions { write_buffer_bytes })
     }
 

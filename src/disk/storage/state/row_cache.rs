@@ -12,16 +12,19 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 
 use crate::machine::idempotency::rows::is_read_once;
+use crate::machine::prefixes;
 use crate::machine::view::Table;
 
-/// Parts of the cache, each with its own lock.
-const SHARDS: usize = 16;
+/// The cache has parts of about this size, each with its own lock. An eviction visits a whole part.
+const SHARD_BYTES: usize = 4 << 20;
+const SHARDS_MIN: usize = 16;
+const SHARDS_MAX: usize = 4_096;
 /// Larger rows are not cached: copying them costs more than finding them.
 const ROW_BYTES_MAX: usize = 4 << 10;
 /// A row up to this size is inside the hash table, which saves a read one of two cache misses.
 const INLINE_BYTES: usize = 48;
-/// Memory for a row besides its key and value.
-const ROW_OVERHEAD_BYTES: usize = 128;
+/// Memory for a row besides its key and value, with the free places of the hash table.
+const ROW_OVERHEAD_BYTES: usize = 176;
 /// The unit in which processors load memory.
 const CACHE_LINE_BYTES: usize = 64;
 
@@ -45,8 +48,8 @@ pub struct RowAt<'a> {
 /// Recently read rows of all machines, including rows that do not exist.
 pub struct RowCache {
     hasher: FixedState,
-    shard_bytes_max: usize,
-    shards: [Mutex<Shard>; SHARDS],
+    /// Their number is a power of two.
+    shards: Box<[Mutex<Shard>]>,
 }
 
 #[derive(Default)]
@@ -54,6 +57,7 @@ struct Shard {
     /// By the hash of table and key. Of two rows with the same hash, one is cached.
     rows: HashMap<u64, CachedRow, FixedState>,
     bytes: usize,
+    bytes_max: usize,
 }
 
 struct CachedRow {
@@ -70,13 +74,29 @@ struct CachedRow {
 impl RowCache {
     /// With a secret `seed`, clients cannot choose keys whose hashes collide.
     pub fn new(bytes_max: usize, seed: u64) -> RowCache {
-        let (hasher, shards) = (FixedState::with_seed(seed), Default::default());
-        RowCache { hasher, shard_bytes_max: bytes_max / SHARDS, shards }
+        let count = (bytes_max / SHARD_BYTES).clamp(SHARDS_MIN, SHARDS_MAX).next_power_of_two();
+        let shards = std::iter::repeat_with(Mutex::default).take(count).collect();
+        let cache = RowCache { hasher: FixedState::with_seed(seed), shards };
+        cache.resize(bytes_max);
+        cache
     }
 
-    /// Whether a row may be cached. The others are mostly scanned, or read once.
+    /// Changes the size, and frees the excess.
+    pub fn resize(&self, bytes_max: usize) {
+        for mut shard in self.shards.iter().map(Mutex::lock) {
+            shard.bytes_max = bytes_max / self.shards.len();
+            if shard.bytes > shard.bytes_max {
+                shard.evict();
+                shard.rows.shrink_to_fit();
+            }
+        }
+    }
+
+    /// Whether a row may be cached. The others are mostly scanned, or read once. Undo rows have their own
+    /// index.
     pub fn covers(table: Table, row: &[u8]) -> bool {
-        table == Table::Store || table == Table::Leases && !is_read_once(row)
+        table == Table::Store
+            || table == Table::Leases && !is_read_once(row) && !row.starts_with(prefixes::UNDO)
     }
 
     /// The value of a row, or its absence, if the cache knows it.
@@ -93,7 +113,7 @@ impl RowCache {
     pub fn insert(&self, at: RowAt, value: Option<&[u8]>) {
         let Some(row) = CachedRow::new(at, value) else { return };
         let (hash, shard) = self.locate(at);
-        shard.lock().insert(hash, row, self.shard_bytes_max);
+        shard.lock().insert(hash, row);
     }
 
     /// Follows a write, if the row is cached.
@@ -106,7 +126,7 @@ impl RowCache {
             (row.since, row.exists) = (at.version, true);
         } else if let Some(new) = CachedRow::new(at, value) {
             let new = CachedRow { was_read: row.was_read, ..new };
-            shard.insert(hash, new, self.shard_bytes_max);
+            shard.insert(hash, new);
         } else {
             shard.bytes -= shard.rows.remove(&hash).map_or(0, |row| row.size());
         }
@@ -135,21 +155,22 @@ impl RowCache {
     }
 
     fn shard_of(&self, hash: u64) -> &Mutex<Shard> {
-        &self.shards[hash as usize % SHARDS]
+        &self.shards[hash as usize & (self.shards.len() - 1)]
     }
 }
 
 impl Shard {
-    fn insert(&mut self, hash: u64, row: CachedRow, bytes_max: usize) {
+    fn insert(&mut self, hash: u64, row: CachedRow) {
         self.bytes += row.size();
         self.bytes -= self.rows.insert(hash, row).map_or(0, |former| former.size());
-        if self.bytes > bytes_max {
-            self.evict(bytes_max - bytes_max / 4);
+        if self.bytes > self.bytes_max {
+            self.evict();
         }
     }
 
-    /// Keeps up to `bytes_max` of the rows that were read since the last eviction.
-    fn evict(&mut self, bytes_max: usize) {
+    /// Keeps the rows that were read since the last eviction, in up to three quarters of the room.
+    fn evict(&mut self) {
+        let bytes_max = self.bytes_max - self.bytes_max / 4;
         self.bytes = 0;
         self.rows.retain(|_, row| {
             let stays = std::mem::take(&mut row.was_read) && self.bytes + row.size() <= bytes_max;
@@ -199,9 +220,12 @@ mod tests {
             cache.insert(at(&number.to_be_bytes()), None);
             cache.update(at(&number.to_be_bytes()), Some(&vec![0; number % 5_000]));
         }
-        for shard in cache.shards.map(Mutex::into_inner) {
-            assert_eq!(shard.bytes, shard.rows.values().map(CachedRow::size).sum::<usize>());
-            assert!(shard.bytes <= cache.shard_bytes_max);
+        for bytes_max in [1 << 20, 1 << 16] {
+            cache.resize(bytes_max);
+            for shard in cache.shards.iter().map(Mutex::lock) {
+                assert_eq!(shard.bytes, shard.rows.values().map(CachedRow::size).sum::<usize>());
+                assert!(shard.bytes <= bytes_max / SHARDS_MIN);
+            }
         }
     }
 }

@@ -49,6 +49,8 @@ struct Buffers {
     active: BTreeMap<GroupId, MachineBuffer>,
     /// The size of `active`.
     bytes: usize,
+    /// The size of all earlier buffers.
+    drained_bytes: usize,
     /// The buffers that are being drained.
     frozen: BTreeMap<GroupId, MachineBuffer>,
     /// The last snapshot of RocksDB, and its sequence number. All machines share it until the next drain.
@@ -132,6 +134,12 @@ impl WriteBehind {
         self.buffers.lock().bytes <= STALL_FACTOR * self.drain_bytes
     }
 
+    /// The size of all writes since the start.
+    pub fn written_bytes(&self) -> usize {
+        let buffers = self.buffers.lock();
+        buffers.drained_bytes.saturating_add(buffers.bytes)
+    }
+
     /// Appends the parts of a write to a machine's buffer. The caller holds the machine's version.
     pub fn push(&self, place: &Arc<KeyPrefix>, generation: Generation, parts: [Arc<PackedRows>; 2]) {
         let Buffers { active, bytes, .. } = &mut *self.buffers.lock();
@@ -202,6 +210,7 @@ impl WriteBehind {
     fn write_active(&self, mut buffers: MutexGuard<Buffers>) -> Result<(), Fault> {
         buffers.frozen = std::mem::take(&mut buffers.active);
         let bytes = std::mem::take(&mut buffers.bytes);
+        buffers.drained_bytes = buffers.drained_bytes.saturating_add(bytes);
         let frozen = buffers
             .frozen
             .values()

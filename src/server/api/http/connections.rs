@@ -16,7 +16,13 @@ use tokio::task::{AbortHandle, Id, JoinSet};
 use crate::api::socket::ClientInfo;
 use crate::error::Error;
 use crate::limit::{Limit, Permit};
+use crate::memory;
 use crate::time::Clock;
+
+/// So many connections stay open even when memory is short.
+const SPARED_CONNECTIONS: usize = 256;
+/// Nor is a connection closed for lack of memory that was used more recently than this.
+const SPARED_NS: u64 = 10_000_000_000;
 
 /// The open connections, each with its task.
 pub struct Connections {
@@ -68,7 +74,10 @@ impl Connections {
         F: Future<Output = ()> + Send + 'static,
     {
         if self.open.len() >= self.max {
-            self.close_one();
+            self.close_one(|_| true);
+        } else if self.open.len() >= SPARED_CONNECTIONS && memory::is_exhausted() {
+            // Each connection has buffers, so unused ones go when all else has shrunk.
+            self.close_one(HttpConnection::is_unused);
         }
         client.is_http = true;
         let connection = Arc::new(HttpConnection {
@@ -83,14 +92,18 @@ impl Connections {
         self.open.insert(task.id(), (connection, task));
     }
 
-    fn close_one(&mut self) {
+    fn close_one(&mut self, may_close: fn(&HttpConnection) -> bool) {
         let rank = |connection: &HttpConnection| {
             (connection.in_progress.load(Ordering::Relaxed) > 0, connection.used_ns.load(Ordering::Relaxed))
         };
-        let oldest = self.open.iter().min_by_key(|(_, (connection, _))| rank(connection)).map(|(id, _)| *id);
+        let candidates = self.open.iter().filter(|(_, (connection, _))| may_close(connection));
+        let oldest = candidates.min_by_key(|(_, (connection, _))| rank(connection)).map(|(id, _)| *id);
         if let Some((_, task)) = oldest.and_then(|id| self.open.remove(&id)) {
             task.abort();
-            tracing::debug!("the HTTP port has {} connections: closing the least recently used", self.max);
+            tracing::debug!(
+                "the HTTP port has {} connections: closing the least recently used",
+                self.open.len() + 1
+            );
         }
     }
 
@@ -106,6 +119,11 @@ impl HttpConnection {
     /// Notes that the connection is used now.
     pub fn touch(&self) {
         self.used_ns.store(self.clock.elapsed_ns(), Ordering::Relaxed);
+    }
+
+    fn is_unused(&self) -> bool {
+        let unused_ns = self.clock.elapsed_ns().saturating_sub(self.used_ns.load(Ordering::Relaxed));
+        self.in_progress.load(Ordering::Relaxed) == 0 && unused_ns >= SPARED_NS
     }
 
     /// Counts a call, or fails with `Overloaded`.

@@ -25,6 +25,7 @@ pub(super) fn merge(replicas: Vec<ReplicaAnswer>) -> GetFiguresResponse {
         since_ms: functions.values().flatten().map(|counts| counts.since_ms).min().unwrap_or_default(),
         functions: functions.values().map(|parts| total(parts)).collect(),
         missing_nodes: missing.map(|replica| replica.name.clone()).collect(),
+        core_share: answers().filter_map(|answer| answer.core_share).reduce(f64::max),
     }
 }
 

@@ -106,7 +106,10 @@ impl CallReports {
         }
         let replica = self.replica_of(query)?;
         Ok(RpcResult::Calls(Box::new(match &query.after {
-            None => replica.map(|replica| replica.calls.figures.read()).unwrap_or_default(),
+            None => replica.map_or_else(CallsAnswer::default, |replica| CallsAnswer {
+                core_share: Some(replica.busy.lock().share(self.context.clock.elapsed_ns())),
+                ..replica.calls.figures.read()
+            }),
             Some(position) => {
                 let after = (Index(position.index), position.at_node(self.router.id().0));
                 let part = replica.map(|it| it.calls.read_log(after, it.read_state().applied.index));

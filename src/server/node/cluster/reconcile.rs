@@ -33,6 +33,7 @@ use crate::node::replica::machine::{
     Machine, NotOpen, OpenMachine, QueryExecutor, ResidentQueries, memory_bytes_max,
 };
 use crate::node::replica::open::{ReplicaStart, StartupState, open_replica};
+use crate::node::replica::prefetch::Lookahead;
 use crate::node::replica::raft_loop::RaftRequest;
 use crate::node::replica::registry::Registry;
 use crate::node::replica::stored_queries::StoredQueries;
@@ -318,7 +319,10 @@ impl Reconciler {
             MachineComponents::new(self.module_cache.clone(), record.seed_group(), world, settings);
         let (executor, queries) = match world {
             World::Stored => (
-                Executor::Stored(Stored::new(Box::new(components.clone()))),
+                Executor::Stored(
+                    Stored::new(Box::new(components.clone()))
+                        .with_undo_memory(self.context.undo_memory.clone()),
+                ),
                 QueryExecutor::Stored(StoredQueries::new(components.clone())),
             ),
             World::Resident => {
@@ -339,6 +343,9 @@ impl Reconciler {
             nodes: addresses::replicas(record).collect(),
         };
         let replica = open_replica(&self.context, &mut found, start, executor, None);
+        if world == World::Stored {
+            replica.lookahead.get_or_init(|| Arc::new(Lookahead::new(&replica, components.clone())));
+        }
         // A resident machine answers one query at a time: more would only hold threads.
         let at_a_time = if world == World::Resident { 1 } else { LONG_QUERIES_OF_ONE_MAX };
         Ok(OpenMachine {
@@ -346,6 +353,7 @@ impl Reconciler {
             queries,
             components,
             long_queries: Arc::new(Semaphore::new(at_a_time)),
+            long_live_runs: Arc::new(Semaphore::new(at_a_time)),
             turns: self.context.work.turns_of_machine(at_a_time),
             commands: Rate::default(),
             watches: Limit::new(usize::MAX),

@@ -1,4 +1,7 @@
 //! Runs one live query on a given state, within the budgets and permits of ordinary queries.
+//!
+//! One write can outdate thousands of runs. They wait in queues of their own, and only a few at a time enter
+//! those that plain queries use too. The runs of strangers have waited for their turns instead.
 
 use std::sync::Arc;
 
@@ -8,24 +11,36 @@ use super::LiveServer;
 use crate::error::Error;
 use crate::messages::World;
 use crate::node::background;
-use crate::node::replica::machine::{Machine, QueryExecutor, exhausted};
+use crate::node::replica::machine::{Machine, OpenMachine, QueryExecutor, exhausted};
 use crate::node::replica::read_set::ReadSet;
 use crate::node::replica::stored_queries::{LiveBudget, RecordedOutcome, RecordedQuery};
 use crate::node::work::{WorkAccount, WorkKind, WorkTurn};
+
+/// One of a machine's places for long queries, with the place in the queue that has led to it.
+pub type LongRunPermits = [Option<OwnedSemaphorePermit>; 2];
+
+async fn wait_for_long_run(open: &OpenMachine, turn: Option<&mut WorkTurn>) -> LongRunPermits {
+    let mut queued = None;
+    match turn {
+        Some(turn) => turn.wait_for_long_query(&open.turns).await,
+        None => queued = open.long_live_runs.clone().acquire_owned().await.ok(),
+    }
+    [open.long_queries.clone().acquire_owned().await.ok(), queued]
+}
 
 /// Keeps other queries from moving a resident machine's instance past the state that the caller reads next.
 pub async fn reserve_resident(
     machine: &Machine,
     account: Option<&Arc<WorkAccount>>,
-) -> Result<Option<(OwnedSemaphorePermit, Option<WorkTurn>)>, Error> {
+) -> Result<Option<(LongRunPermits, Option<WorkTurn>)>, Error> {
     if machine.world == World::Stored {
         return Ok(None);
     }
     let (open, mut turn) = (machine.serving()?, None);
     if let Some(account) = account {
-        turn.insert(account.long_turn().await?).wait_for_long_query(&open.turns).await;
+        turn = Some(account.long_turn().await?);
     }
-    Ok(open.long_queries.clone().acquire_owned().await.ok().map(|permit| (permit, turn)))
+    Ok(Some((wait_for_long_run(open, turn.as_mut()).await, turn)))
 }
 
 impl LiveServer {
@@ -58,14 +73,18 @@ impl LiveServer {
         let (open, mut of_machine) = (machine.serving()?, None);
         if let QueryExecutor::Stored(queries) = &open.queries {
             let short = LiveBudget::Short(self.config.short_query_budget());
+            let mut place = None;
+            if turn.is_none() {
+                place = self.short_runs.acquire().await.ok();
+                // Lets this thread look at its sockets, and run the tasks that were woken meanwhile.
+                tokio::task::yield_now().await;
+            }
             let attempt = || queries.query_recorded(&open.replica, &self.context, &query, short);
             if let Some(recording) = WorkTurn::measure(turn.as_ref(), WorkKind::Live, attempt)? {
                 return Ok(recording);
             }
-            if let Some(turn) = &mut turn {
-                turn.wait_for_long_query(&open.turns).await;
-            }
-            of_machine = open.long_queries.clone().acquire_owned().await.ok();
+            drop(place);
+            of_machine = Some(wait_for_long_run(open, turn.as_mut()).await);
         }
         let of_node = self.router.long_queries.clone().acquire_owned().await;
         let gives_way = machine.world == World::Stored

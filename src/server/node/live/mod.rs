@@ -29,6 +29,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
 use self::encoder::SentAnswers;
 pub(in crate::node) use self::encoder::run_encoding;
@@ -50,6 +51,7 @@ use super::router::Router;
 use crate::error::Error;
 use crate::id::GroupId;
 use crate::limit::{Limit, Permit};
+use crate::memory;
 
 /// A stream without changes reports its index at this interval.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
@@ -72,6 +74,8 @@ pub(in crate::node) struct LiveServer {
     sent: SentAnswers,
     relayed: Limit,
     memory: Limit,
+    /// The places for the short attempts of trusted subscribers: one for each core.
+    short_runs: Semaphore,
 }
 
 /// Counts the calls of a stream against the limits of the node and of a stranger, until it is dropped.
@@ -102,13 +106,15 @@ impl LiveServer {
             sent: SentAnswers::new(base.config.watch_queue_bytes_max),
             relayed: Limit::new(base.config.remote_watches_max),
             memory: Limit::new(base.config.watch_queue_bytes_max.saturating_mul(MEMORY_FACTOR)),
+            short_runs: Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from)),
         }
     }
 
     pub fn count_subscriptions(&self, requester: &Requester, calls: usize) -> Result<LivePermit, Error> {
         let of_user = requester.count_subscriptions(calls)?;
         // The rest is for the runs of open streams, and for the cluster's own users.
-        let (used, max) = (self.memory.used(), self.memory.max() / 4 * if of_user.is_some() { 2 } else { 3 });
+        let quarters = if of_user.is_some() { 2 } else { 3 };
+        let (used, max) = (self.memory.used(), memory::reduced(self.memory.max()) / 4 * quarters);
         if used > max {
             return Err(Error::LimitReached(no_memory(used, max)));
         }
@@ -148,6 +154,6 @@ impl LiveServer {
 fn no_memory(used: usize, max: usize) -> String {
     format!(
         "live queries take {used} bytes on this node, the limit is {max}: use another node, or raise \
-         `limits.watch_queue_bytes_max`"
+         `limits.watch_queue_bytes_max` or the node's memory"
     )
 }

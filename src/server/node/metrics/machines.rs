@@ -31,6 +31,7 @@ pub struct MachineUsage {
     pub query_traps: u64,
     pub query_exhausted: u64,
     pub fuel: u64,
+    pub busy_ms: u64,
     /// The bytes of the applied batches.
     pub batch_bytes: u64,
     pub state_bytes: u64,
@@ -71,7 +72,7 @@ impl MachineUsage {
 /// The name of a metric, its help, and its value.
 pub(super) type Definition<T = MachineUsage> = (&'static str, &'static str, fn(&T) -> u64);
 
-const COUNTERS: [Definition; 8] = [
+const COUNTERS: [Definition; 9] = [
     ("machine_commands", "Commands that the replica has applied", |usage| usage.commands),
     ("machine_refusals", "Commands that the machine or the host refused", |usage| usage.refusals),
     ("machine_traps", "Inputs that trapped", |usage| usage.traps),
@@ -82,6 +83,7 @@ const COUNTERS: [Definition; 8] = [
     ("machine_query_traps", "Queries that trapped at this replica", |usage| usage.query_traps),
     ("machine_query_exhausted", "Queries that used up their budget", |usage| usage.query_exhausted),
     ("machine_fuel", "Fuel that inputs used; small commands of builtin:kv use none", |usage| usage.fuel),
+    ("machine_busy_milliseconds", "Time in which the replica was applying", |usage| usage.busy_ms),
 ];
 const GAUGES: [Definition; 6] = [
     ("machine_state_bytes", "Estimated size on disk, as of the last flush", |usage| usage.state_bytes),

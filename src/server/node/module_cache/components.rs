@@ -13,6 +13,7 @@ use crate::machine::guest::{Components, Guest, Unready};
 use crate::messages::World;
 use crate::native_kv::commands::{self, NativeGuest};
 use crate::trial::shadow::replay::GuestProfile;
+use crate::wasm::limits::InstancePermit;
 use crate::wasm::{GuestSettings, QueryPool};
 
 /// Loads the components of one machine.
@@ -42,6 +43,25 @@ impl MachineComponents {
         let GuestSettings { input_fuel, memory_bytes_max, .. } = self.settings;
         GuestProfile { seed: self.seed, input_fuel, memory_bytes_max }
     }
+
+    /// A component for one instance whose work is optional. `None` if it is not loaded, or if the node has
+    /// no instance to spare.
+    pub(in crate::node) fn spare(
+        &self,
+        module: Digest,
+        growth_bytes_max: usize,
+    ) -> Option<(Box<dyn Guest>, InstancePermit)> {
+        let loaded = self.module_cache.is_loaded(module).then(|| self.module_cache.load(module, self.world));
+        let (guest, permit) = loaded?.ok()?.spare_guest(self.seed, self.settings, growth_bytes_max)?;
+        Some((self.natively(module, guest), permit))
+    }
+
+    /// Lets native code stand in for `builtin:kv`.
+    fn natively(&self, module: Digest, guest: Box<dyn Guest>) -> Box<dyn Guest> {
+        let GuestSettings { input_fuel, memory_bytes_max, .. } = self.settings;
+        let is_native = is_builtin_kv(module) && commands::fit(input_fuel, memory_bytes_max);
+        if is_native { Box::new(NativeGuest::new(guest)) } else { guest }
+    }
 }
 
 impl Components for MachineComponents {
@@ -50,12 +70,7 @@ impl Components for MachineComponents {
             return Err(Unready::Absent(module));
         }
         match self.module_cache.load(module, self.world) {
-            Ok(loaded) => {
-                let guest = loaded.guest(self.seed, self.settings);
-                let GuestSettings { input_fuel, memory_bytes_max, .. } = self.settings;
-                let is_native = is_builtin_kv(module) && commands::fit(input_fuel, memory_bytes_max);
-                Ok(if is_native { Box::new(NativeGuest::new(guest)) } else { guest })
-            }
+            Ok(loaded) => Ok(self.natively(module, loaded.guest(self.seed, self.settings))),
             Err(Error::Fault(fault)) => Err(Unready::Fault(fault)),
             Err(Error::Damaged(_)) if !self.module_cache.has(module) => Err(Unready::Absent(module)),
             Err(why) => Err(Unready::Unfit(why.to_string())),

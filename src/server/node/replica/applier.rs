@@ -394,6 +394,9 @@ impl Applier {
     /// Frees the memory that only helps to explain a divergence, or to begin the next batch sooner.
     pub fn shrink(&mut self) {
         self.unload();
+        if let Executor::Stored(stored) = &mut self.executor {
+            stored.forget_undo_index();
+        }
         self.speculation = None;
         self.effect_history.shrink();
         self.stalled.shrink_to_fit();
@@ -549,6 +552,7 @@ impl Applier {
             (Executor::Stored(stored), Some(result)) => stored.accept(index, result),
             (executor, _) => {
                 let run = || executor.apply(&self.applied_state, index, batch, view, &replay);
+                let run = || replica.noting_waits(&context.clock, run);
                 calls::measure(&mut self.inputs, (self.group, self.applied_state.module, index), run)
             }
         };

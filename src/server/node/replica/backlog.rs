@@ -9,9 +9,7 @@
 use std::collections::VecDeque;
 
 use crate::id::Index;
-
-/// The memory of one replica's committed entries that are not applied.
-pub(super) const BYTES_MAX: usize = 256 << 20;
+use crate::memory::Share;
 
 /// The memory of an entry besides its data, in the queue and in Raft's cache.
 pub(super) const ENTRY_OVERHEAD_BYTES: usize = 320;
@@ -114,7 +112,7 @@ impl Backlog {
         }
         let wait_ms_max = WAIT_MS_MAX.max(self.install_ms.saturating_mul(INSTALL_FACTOR));
         let is_late = self.queued.age_ms(now_ms) > wait_ms_max && now_ms < self.commit.1 + STANDSTILL_MS;
-        let is_full = (is_late || self.queued.bytes >= BYTES_MAX) && !self.awaits_decision;
+        let is_full = (is_late || self.queued.bytes >= Share::Backlog.bytes()) && !self.awaits_decision;
         if is_full {
             self.ignored.add(commit, 0, now_ms);
         }
@@ -142,7 +140,7 @@ mod tests {
 
     #[test]
     fn the_lag_is_the_age_of_the_oldest_entry_also_of_one_that_was_ignored() {
-        let mut backlog = with_entry(BYTES_MAX);
+        let mut backlog = with_entry(Share::Backlog.bytes());
         assert!(!backlog.admit(Index(2), 300));
         assert_eq!(backlog.lag_ms(1_000), 1_000);
         backlog.remove_up_to(Index(1));
@@ -164,7 +162,7 @@ mod tests {
 
     #[test]
     fn only_an_awaited_decision_lifts_the_limit_on_memory() {
-        let mut backlog = Backlog { install_ms: u64::MAX, ..with_entry(BYTES_MAX) };
+        let mut backlog = Backlog { install_ms: u64::MAX, ..with_entry(Share::Backlog.bytes()) };
         assert!(!backlog.admit(Index(1), 0) && !backlog.admit(Index(1), STANDSTILL_MS));
         backlog.awaits_decision = true;
         assert!(backlog.admit(Index(2), LATE_MS));
@@ -197,7 +195,7 @@ mod tests {
 
     #[test]
     fn a_follower_that_is_stuck_keeps_a_bounded_number_of_marks() {
-        let mut backlog = with_entry(BYTES_MAX);
+        let mut backlog = with_entry(Share::Backlog.bytes());
         assert!((1..10_000).all(|index| !backlog.admit(Index(index), index * MARK_MS)));
         assert_eq!(backlog.ignored.marks.len(), MARKS_MAX);
     }

@@ -27,6 +27,7 @@ use crate::machine::apply::Applied;
 use crate::machine::batch::{Act, AppliedState, Batch, HashCheck, Operation};
 use crate::machine::outcome::Outcome;
 use crate::machine::overlay::Write;
+use crate::memory::Share;
 use crate::storage::state::PackedRows;
 
 /// Number of batches whose hashes are kept. A hash check names an index that the leader had applied when it
@@ -46,10 +47,6 @@ const MACHINE_BYTES_MAX: usize = 8 << 20;
 /// A leader also proposes a hash check when new effects fill one part in this many of the limit. The rest is
 /// for the time until the other replica has applied the check and asked for them.
 const BEACONS_REMEMBERED: usize = 4;
-
-/// Limit on the memory for the effects of all machines of a node. Beyond it each machine is limited to its
-/// share.
-const NODE_BYTES_MAX: usize = 64 << 20;
 
 /// A machine's smallest share, however many machines there are.
 const SHARE_BYTES_MIN: usize = 16 << 10;
@@ -208,12 +205,13 @@ impl EffectHistory {
         }
     }
 
-    /// The current limit on the memory for this machine's effects.
+    /// The current limit on the memory for this machine's effects. Once all machines together have used
+    /// up their share, each is limited to an equal part of it.
     fn limit(&self, machines: usize) -> usize {
-        if self.memory.bytes.load(Ordering::Relaxed) <= NODE_BYTES_MAX {
+        if self.memory.bytes.load(Ordering::Relaxed) <= Share::Records.bytes() {
             return MACHINE_BYTES_MAX;
         }
-        (NODE_BYTES_MAX / machines.max(1)).clamp(SHARE_BYTES_MIN, MACHINE_BYTES_MAX)
+        (Share::Records.bytes() / machines.max(1)).clamp(SHARE_BYTES_MIN, MACHINE_BYTES_MAX)
     }
 
     fn forget_effects_up_to(&mut self, end: usize) {
@@ -498,13 +496,13 @@ mod tests {
     #[test]
     fn machines_keep_to_their_share_when_the_nodes_memory_is_used_up() {
         let memory = EffectBudget::default();
-        memory.bytes.store(NODE_BYTES_MAX, Ordering::Relaxed);
+        memory.bytes.store(Share::Records.bytes(), Ordering::Relaxed);
         let mut effect_history = EffectHistory::at(&applied_at(1, 7), memory.clone());
-        let share = NODE_BYTES_MAX / 1_000;
+        let share = Share::Records.bytes() / 1_000;
         (2..100).for_each(|index| pass(&mut effect_history, index, share / 4, 1_000));
-        let kept = memory.bytes.load(Ordering::Relaxed) - NODE_BYTES_MAX;
+        let kept = memory.bytes.load(Ordering::Relaxed) - Share::Records.bytes();
         assert!(kept <= share && kept > share / 2, "{kept} of {share}");
-        memory.bytes.fetch_sub(NODE_BYTES_MAX, Ordering::Relaxed);
+        memory.bytes.fetch_sub(Share::Records.bytes(), Ordering::Relaxed);
     }
 
     #[test]

@@ -11,6 +11,7 @@ use crate::channel::Sender;
 use crate::error::Fault;
 use crate::id::{GroupId, Index};
 use crate::limit::Limit;
+use crate::machine::versions::UndoMemory;
 use crate::net::Net;
 use crate::node::cluster_clock::ClusterClock;
 use crate::node::disk::{DiskAlarms, DiskLevel};
@@ -25,6 +26,7 @@ use crate::node::replica::disputes::Disputes;
 use crate::node::replica::inline_sync::InlineSync;
 use crate::node::replica::leader_wait::LeaderWaitQueue;
 use crate::node::replica::log_holds::LogHolds;
+use crate::node::replica::prefetch::Prefetcher;
 use crate::node::replica::query_cache::QueryCache;
 use crate::node::replica::raft_loop::{RaftHandle, RaftRequest};
 use crate::node::replica::sweep::Activity;
@@ -89,6 +91,10 @@ pub struct NodeContext {
     pub(in crate::node) speculations: Limit,
     /// Decides whether a connection's thread syncs the log.
     pub(in crate::node) inline_sync: InlineSync,
+    /// The memory for the indexes of undo rows.
+    pub(in crate::node) undo_memory: Arc<UndoMemory>,
+    /// Loads blocks for the commands that wait.
+    pub(in crate::node) prefetcher: Arc<Prefetcher>,
     /// Why the latest commands crashed.
     pub(in crate::node) crash_reasons: CrashReasons,
     /// The latest lines and crashes of all machines.
@@ -119,7 +125,7 @@ pub struct NodeContext {
 thread_safe!(NodeContext: name, log, log_reader, log_holds, state, snapshots, raft_loop, net, query_cache,
     background_tasks, roles, unchecked, activity, fairness, leader_wait, watch_budget, incoming, work,
     effect_budget, speculations, inline_sync, disks, clock, metrics, unflushed_bytes, ready, failure,
-    disputes,
+    disputes, prefetcher, undo_memory,
     interrupted, log_buffers, function_names, crash_reasons, cluster_clock, vitals, damage, streamed);
 
 impl NodeContext {
@@ -152,6 +158,7 @@ impl NodeContext {
 
     /// Queues entries for a replica, and gives it to a worker unless one has it.
     pub fn enqueue_apply(&self, replica: &Arc<Replica>, job: Job) {
+        self.prefetcher.offer(replica, job.entries.iter().map(|committed| &committed.entry));
         if replica.push(job) {
             self.schedule(replica.clone());
         }

@@ -98,6 +98,8 @@ pub struct OpenMachine {
     pub components: MachineComponents,
     /// Limits the queries that run with the full budget at the same time.
     pub long_queries: Arc<Semaphore>,
+    /// Limits the live runs that hold or await one of those permits, so that plain queries wait for few.
+    pub(in crate::node) long_live_runs: Arc<Semaphore>,
     /// Orders the calls of strangers.
     pub(in crate::node) turns: MachineTurns,
     /// The commands of clients while this node leads.

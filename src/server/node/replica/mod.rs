@@ -22,12 +22,14 @@
 //! - `query_crashes`: the queries that crashed here; `table_versions`: finds rows that a module cannot read
 //! - `recovery`: finishes snapshot installs after a crash; `calls`: the output and the figures of calls
 //! - `read_set`, `read_tracker`: the reads of live queries; `long_functions`: queries that need more fuel
-//! - `query_cache`: the answers of repeated queries
+//! - `query_cache`: the answers of repeated queries; `prefetch`: loads blocks for the commands that wait
+//! - `busy_time`: the share of its core that a replica uses
 //! - `log_holds`: keeps entries until every archiver has them; `query_log`: logs what queries print
 
 pub(in crate::node) mod applier;
 pub(in crate::node) mod background_tasks;
 mod backlog;
+mod busy_time;
 pub(in crate::node) mod calls;
 pub(in crate::node) mod consistency_check;
 pub(in crate::node) mod context;
@@ -43,6 +45,7 @@ mod long_functions;
 pub(in crate::node) mod machine;
 pub(in crate::node) mod open;
 mod outbox_signal;
+pub(in crate::node) mod prefetch;
 pub(in crate::node) mod query_cache;
 pub(in crate::node) mod query_crashes;
 mod query_log;
@@ -81,9 +84,11 @@ use crate::machine::view::View;
 use crate::node::metrics::MachineUsage;
 use crate::node::replica::applier::Applier;
 use crate::node::replica::backlog::{Backlog, ENTRY_OVERHEAD_BYTES};
+use crate::node::replica::busy_time::BusyTime;
 use crate::node::replica::calls::ReplicaCalls;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::outbox_signal::OutboxSignal;
+use crate::node::replica::prefetch::Lookahead;
 use crate::node::replica::query_crashes::QueryCrashes;
 use crate::node::replica::raft_loop::Waiter;
 use crate::node::replica::read_time::ReadClock;
@@ -94,6 +99,7 @@ use crate::node::replica::standby::Standby;
 use crate::node::replica::workers::fairness::Pass;
 use crate::priority;
 use crate::raft::{ReadPoint, Role, RoleChange, SnapshotHead};
+use crate::storage::state::with_disk_waits;
 use crate::thread_safe::thread_safe;
 use crate::time::{Clock, Now};
 use crate::watch::{HistoryView, Hub};
@@ -206,6 +212,9 @@ pub struct Replica {
     pub(in crate::node) tracker: TrackerSlot,
     /// What the replica has applied since the node started, for the metrics.
     pub usage: Mutex<MachineUsage>,
+    pub(in crate::node) busy: Mutex<BusyTime>,
+    /// Only a stored machine has one.
+    pub(in crate::node) lookahead: OnceLock<Arc<Lookahead>>,
     pub(in crate::node) calls: ReplicaCalls,
     /// Wakes the task that serves the outbox while this replica leads.
     pub(in crate::node) outbox: OutboxSignal,
@@ -218,7 +227,7 @@ thread_safe!(Replica: group, queue, taken, sweeps, heavy_until_ms, bytes_until_m
     read_state, applied, is_awaited, role, time, is_cut_off,
     applied_term, halted, left_leadership_ms, missing_module,
     backlog, exempt_until_ms, installs, forks, steps, recent, hub, tracker, usage, calls,
-    query_crashes, outbox, standby, snapshot_findings);
+    query_crashes, outbox, standby, snapshot_findings, busy, lookahead);
 
 /// Why a machine is not served here.
 #[derive(Clone)]
@@ -274,6 +283,8 @@ impl Replica {
             hub,
             tracker: TrackerSlot::default(),
             usage: Mutex::default(),
+            busy: Mutex::default(),
+            lookahead: OnceLock::new(),
             outbox: OutboxSignal::default(),
             query_crashes: QueryCrashes::default(),
             standby: Standby::default(),
@@ -315,6 +326,7 @@ impl Replica {
     /// replica again. `others_wait` tells whether other replicas wait for a worker.
     pub(super) fn work(&self, context: &NodeContext, others_wait: impl Fn() -> bool) -> bool {
         let mut applier = self.applier.lock();
+        let begun_ns = context.clock.elapsed_ns();
         let Queue { jobs, uncommitted } = std::mem::take(&mut *self.queue.lock());
         if !jobs.is_empty() {
             let has_clients =
@@ -334,8 +346,10 @@ impl Replica {
             applier.recycle_instance(is_time);
         }
         if let Some(entry) = uncommitted {
+            context.prefetcher.offer(self, std::iter::once(&*entry));
             applier.speculate(self, &entry, others_wait(), context);
         }
+        self.busy.lock().add(begun_ns, context.clock.elapsed_ns());
         drop(applier);
         self.release()
     }
@@ -354,8 +368,10 @@ impl Replica {
                 let jobs = std::mem::take(&mut queue.jobs);
                 drop(queue);
                 let _guard = context.metrics.health.dead_tasks.guard("thread that finishes a batch");
+                let begun_ns = context.clock.elapsed_ns();
                 self.apply(&mut applier, jobs, context);
                 self.report_applied(&applier, context);
+                self.busy.lock().add(begun_ns, context.clock.elapsed_ns());
             }
         }
         self.release()
@@ -384,6 +400,9 @@ impl Replica {
             let mut entries = job.entries.into_iter();
             while let Some(committed) = entries.next() {
                 bytes += committed.entry.data.len();
+                let later =
+                    entries.as_slice().iter().chain(jobs.as_slice().iter().flat_map(|it| &it.entries));
+                context.prefetcher.offer(self, std::iter::once(&committed).chain(later).map(|it| &it.entry));
                 applier.apply_next(self, committed, context);
                 if priority::is_low() && fairness::is_exempt(self, context.clock.elapsed_ns() / 1_000_000) {
                     // Leaves the rest to a worker of normal priority.
@@ -399,6 +418,14 @@ impl Replica {
         let pass = Pass { fuel: usage.fuel - before.fuel, commands: usage.commands - before.commands, bytes };
         context.fairness.note_pass(self, pass, context.clock.elapsed_ns() / 1_000_000);
         context.activity.note(self);
+    }
+
+    /// Runs a batch, and notes how long it has waited for the disk.
+    fn noting_waits<T>(&self, clock: &Clock, run: impl FnOnce() -> T) -> T {
+        let Some(lookahead) = self.lookahead.get() else { return run() };
+        let (begun_ns, (result, waited_ns)) = (clock.elapsed_ns(), with_disk_waits(run));
+        lookahead.note_waits(waited_ns, clock.elapsed_ns() - begun_ns);
+        result
     }
 
     fn report_applied(&self, applier: &Applier, context: &NodeContext) {

@@ -61,13 +61,13 @@ use crate::catalog::MachineRecord;
 use crate::error::{Error, RATE_UNIT};
 use crate::id::{ClusterVersion, GroupId, NodeId};
 use crate::machine::batch::{Act, Operation};
+use crate::memory;
 use crate::messages::Applied;
 use crate::net::RpcError;
 use crate::raft::Role;
 use crate::thread_safe::thread_safe;
 use crate::time::Clock;
 use crate::trace::TraceContext;
-use crate::wasm::memory;
 
 /// Timeout for another node's answer, after which the outcome is unknown. Guests may take long.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -94,9 +94,9 @@ enum Leader {
 /// memory.
 const LONG_QUERIES_MAX: usize = 8;
 
-/// As many as fit into half of the process's memory, if each takes all that an instance may have.
+/// As many as fit into half of the budget of memory, if each takes all that an instance may have.
 fn long_queries_max(instance_bytes_max: usize) -> usize {
-    (memory::available_bytes() / 2 / instance_bytes_max.max(1)).clamp(1, LONG_QUERIES_MAX)
+    (memory::budget_bytes() / 2 / instance_bytes_max.max(1)).clamp(1, LONG_QUERIES_MAX)
 }
 
 /// Proposes operations, finds machines, waits for replicas and asks other nodes, on behalf of all features.

@@ -29,6 +29,9 @@ pub struct CallsAnswer {
     pub queries: Vec<FunctionCounts>,
     #[prost(message, optional, tag = "4")]
     pub heaviest: Option<ListHeaviestUsersResponse>,
+    /// With the figures; earlier releases do not send it.
+    #[prost(double, optional, tag = "5")]
+    pub core_share: Option<f64>,
 }
 
 /// How far a client has read a machine's log. Clients hold it as opaque bytes.

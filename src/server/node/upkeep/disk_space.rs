@@ -60,7 +60,9 @@ struct DiskMonitor {
 
 impl DiskMonitor {
     fn round(&mut self, context: &NodeContext) {
-        let level = DiskSpace::of(&self.root).map_or(DiskLevel::Normal, |space| self.level(space));
+        let buffer_bytes = context.state.extra_buffer_bytes() as u64;
+        let level =
+            DiskSpace::of(&self.root).map_or(DiskLevel::Normal, |space| self.level(space, buffer_bytes));
         match (context.disks.own() >= DiskLevel::Full, level >= DiskLevel::Full) {
             (false, true) => tracing::error!("the disk is full: only deletions and compactions are accepted"),
             (true, false) => tracing::info!("the disk has room again"),
@@ -69,16 +71,24 @@ impl DiskMonitor {
         context.disks.set_own(level, context.clock.now().monotonic_ms);
     }
 
-    /// Returns the level of the disk, and sets the reserve aside or releases it.
-    fn level(&mut self, space: DiskSpace) -> DiskLevel {
+    /// Returns the level of the disk, and sets the reserve aside or releases it. While there is room, the
+    /// reserve also covers the state's `buffer_bytes` beyond their usual size.
+    fn level(&mut self, space: DiskSpace, buffer_bytes: u64) -> DiskLevel {
         let reserve = Reserve::of(&self.root);
         let free_bytes_min = self.free_bytes_min.min(space.total_bytes / 4);
         let owed_bytes = self.reserve_bytes.saturating_sub(reserve.bytes());
         let level = self.tracker.next(space.free_bytes, owed_bytes, free_bytes_min);
+        // Up to half as much again waits to be drained.
+        let whole_bytes = self.reserve_bytes + 2 * buffer_bytes;
         let changed = if space.free_bytes < free_bytes_min / 2 || level == DiskLevel::Critical {
             reserve.release()
         } else if level < DiskLevel::Full && owed_bytes > 0 && space.free_bytes >= 2 * owed_bytes {
             reserve.set_aside(self.reserve_bytes)
+        } else if self.reserve_bytes > 0
+            && reserve.bytes() < whole_bytes
+            && space.free_bytes >= 2 * free_bytes_min + whole_bytes
+        {
+            reserve.set_aside(whole_bytes)
         } else {
             Ok(())
         };
@@ -96,7 +106,11 @@ impl DiskMonitor {
 /// The thread also keeps compactions small while space is short.
 pub fn start_reclaimer(context: Arc<NodeContext>, registry: Arc<Registry>) -> Result<PeriodicThread, Fault> {
     let (mut due_ms, mut was_short, mut idle) = (0, false, IdleCompaction::default());
+    let mut compaction_threads = 0;
     PeriodicThread::start("reclaim", context.clone(), move |stopping| {
+        if let Err(error) = context.state.fit_compactions(&mut compaction_threads) {
+            tracing::warn!(%error, "cannot adapt the number of compactions to the free space of the disk");
+        }
         let is_short = context.disks.own() >= DiskLevel::Low;
         if std::mem::replace(&mut was_short, is_short) != is_short
             && let Err(error) = context.state.limit_backlog(is_short)

@@ -9,12 +9,14 @@
 //! - `deadlines`: finds expired idempotency keys, unfinished rollbacks, and kept states whose time is over
 //! - `machine_gc`: deletes the state of removed machines
 //! - `disk_space`: watches the disk, and frees space when it is full; `idle_compaction`: on a quiet node
+//! - `memory_use`: shrinks the caches and queues when memory is short
 
 pub(in crate::node) mod checkpoint;
 mod deadlines;
 pub(in crate::node) mod disk_space;
 mod idle_compaction;
 pub(in crate::node) mod machine_gc;
+pub(in crate::node) mod memory_use;
 pub(in crate::node) mod periodic;
 pub(in crate::node) mod resident_snapshots;
 pub(in crate::node) mod retention;

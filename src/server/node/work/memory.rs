@@ -12,10 +12,9 @@ use bytes::Bytes;
 use super::WorkAccount;
 use crate::error::Error;
 use crate::limit::{Limit, Permit};
+use crate::memory::Share;
 use crate::node::allowance::described;
 
-/// The unsent answers of all strangers. Beyond it, each has to take one answer before it gets another.
-const UNSENT_BYTES_MAX: usize = 128 << 20;
 /// The system takes smaller answers at once.
 const UNSENT_BYTES_MIN: usize = 4 << 10;
 /// The calls of a stranger without room are refused once it has taken no answer for this long.
@@ -83,7 +82,8 @@ impl WorkAccount {
     pub(super) async fn wait_for_room(&self) -> Result<(), Error> {
         loop {
             let unsent = self.memory.unsent.used();
-            let share = UNSENT_BYTES_MAX.saturating_sub(self.node.unsent.used()) / 8;
+            // Beyond the node's share, each stranger has to take one answer before it gets another.
+            let share = Share::UnsentAnswers.bytes().saturating_sub(self.node.unsent.used()) / 8;
             if unsent <= share {
                 return Ok(());
             }

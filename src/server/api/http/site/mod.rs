@@ -21,11 +21,14 @@ use crate::api::auth::without_internals;
 use crate::api::sites::{addressee, header_text, host_of};
 use crate::bindings::site::{self, INDEX};
 use crate::error::Error;
+use crate::memory;
 use crate::node::Node;
 
 /// The route of all paths outside the API.
 pub fn routes(node: Node) -> Router {
-    Router::new().fallback(answer).with_state(Arc::new(SiteStore::new(node)))
+    let store = Arc::new(SiteStore::new(node));
+    memory::register(&store);
+    Router::new().fallback(answer).with_state(store)
 }
 
 async fn answer(State(store): State<Arc<SiteStore>>, request: Request) -> Response {

@@ -56,7 +56,7 @@ impl HttpApi {
         // The other half is for the encoding of the call.
         let bytes_max = self.context.limits.command_bytes_max / 2;
         let limit = BodyLimit { bytes_max, remedy: "raise `limits.command_bytes_max` to twice its size" };
-        let bytes = input::read_body(head, body, limit, Some(&self.strangers_bodies)).await?;
+        let bytes = input::read_body(head, body, limit, &self.strangers_bodies).await?;
         let event = signatures.verify(&bytes)?;
         audit::note_user(&binding.user());
         audit::note_machine(&binding.machine);

@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes, HttpBody};
 use axum::http::request::Parts;
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 
+use super::bodies::IncompleteBodies;
 use super::problem::Problem;
 use crate::error::Error;
-use crate::limit::{Limit, Permit};
 
 /// In each period of this length, a body must end or grow by this many bytes.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 const PERIOD_BYTES_MIN: usize = 128 << 10;
-/// The steps in which an incomplete body reserves memory. Smaller bodies reserve none.
-const RESERVED_BYTES: usize = 16 << 10;
+/// The memory of an incomplete request besides its head and its body: its task, and its stream.
+const REQUEST_BYTES: usize = 16 << 10;
 /// Maximum number of characters of a client's text in a message.
 const SHOWN_CHARS_MAX: usize = 100;
 
@@ -31,13 +31,12 @@ pub struct BodyLimit {
     pub remedy: &'static str,
 }
 
-/// Reads a whole body. While it is incomplete, it counts against `memory`: with HTTP/2, the limit on
-/// connections hardly bounds the number of bodies.
+/// Reads a whole body. While it is incomplete, it counts among `bodies`.
 pub async fn read_body(
     head: &Parts,
     body: &mut Body,
     limit: BodyLimit,
-    memory: Option<&Limit>,
+    bodies: &IncompleteBodies,
 ) -> Result<Bytes, Problem> {
     let BodyLimit { bytes_max, remedy } = limit;
     if let Some(coding) = head.headers.get(header::CONTENT_ENCODING).filter(|coding| *coding != "identity") {
@@ -52,22 +51,40 @@ pub async fn read_body(
         return Err(too_large(body.size_hint().lower().to_string()).into());
     }
     let period_bytes = AtomicUsize::new(0);
-    let read = async {
-        let (mut bytes, mut reserved) = (Vec::new(), Vec::new());
+    let (mut place, evicted) = bodies.add(REQUEST_BYTES + head_bytes(head));
+    let receive = async {
+        let mut bytes = Vec::new();
         while let Some(chunk) = next_chunk(body).await? {
             if (bytes.len() + chunk.len()) as u64 > bytes_max {
                 return Err(too_large(format!("at least {}", bytes.len() + chunk.len())));
             }
             // A copy, because a command in the log would keep the connection's whole buffer alive.
+            let capacity = bytes.capacity();
             bytes.extend_from_slice(&chunk);
             period_bytes.fetch_add(chunk.len(), Ordering::Relaxed);
-            while let Some(memory) = memory.filter(|_| reserved.len() < bytes.len() / RESERVED_BYTES) {
-                reserved.push(reserve(memory)?);
+            if !body.is_end_stream() {
+                place.grow(bytes.capacity() - capacity);
             }
         }
         Ok(Bytes::from(bytes))
     };
+    let read = async {
+        tokio::select! {
+            biased;
+            received = receive => received,
+            _ = evicted => Err(Error::Overloaded(
+                "the node's memory for incomplete requests is used up, and this one was the slowest: send it \
+                 again".into()
+            )),
+        }
+    };
     while_arriving(std::pin::pin!(read), &period_bytes, BODY_TIMEOUT).await
+}
+
+fn head_bytes(head: &Parts) -> usize {
+    let lines = head.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
+    let entries = head.headers.capacity() * size_of::<(HeaderName, HeaderValue)>();
+    head.uri.path_and_query().map_or(0, |target| target.as_str().len()) + entries + lines.sum::<usize>()
 }
 
 /// Awaits `read`, which counts its bytes in `period_bytes`, until a period has too few.
@@ -85,15 +102,6 @@ async fn while_arriving(
             return Err(Problem::public(Error::Unavailable(why)).with_status(StatusCode::REQUEST_TIMEOUT));
         }
     }
-}
-
-fn reserve(memory: &Limit) -> Result<Permit, Error> {
-    memory.take(RESERVED_BYTES).map_err(|used| {
-        Error::Overloaded(format!(
-            "the node is receiving {used} bytes of large requests from end users, the limit is {}: try again",
-            memory.max()
-        ))
-    })
 }
 
 async fn next_chunk(body: &mut Body) -> Result<Option<Bytes>, Error> {
@@ -243,19 +251,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn incomplete_bodies_share_their_memory_and_leave_room_for_small_ones() {
+    async fn small_stalled_bodies_are_refused_to_make_room_for_new_ones() {
         use futures_util::{FutureExt, StreamExt, stream};
 
-        let (head, memory) = (axum::http::Request::new(()).into_parts().0, Limit::new(2 * RESERVED_BYTES));
+        let head = axum::http::Request::new(()).into_parts().0;
+        let bodies = IncompleteBodies::new(REQUEST_BYTES + 100);
         let limit = BodyLimit { bytes_max: 1 << 20, remedy: "" };
-        let read = async |mut body: Body| read_body(&head, &mut body, limit, Some(&memory)).await;
-        let stalled = stream::iter([Ok::<_, Error>(vec![0_u8; memory.max()])]).chain(stream::pending());
-        let mut stalled = Box::pin(read(Body::from_stream(stalled)));
-        assert!(stalled.as_mut().now_or_never().is_none());
-        assert_eq!(read(vec![0_u8; RESERVED_BYTES].into()).await.unwrap_err().to_json()["status"], 503);
+        let read = async |mut body: Body| read_body(&head, &mut body, limit, &bodies).await;
+        let stall = || stream::iter([Ok::<_, Error>(vec![0_u8; 10])]).chain(stream::pending());
+        let [mut first, mut second] = [(); 2].map(|()| Box::pin(read(Body::from_stream(stall()))));
+        assert!(first.as_mut().now_or_never().is_none() && second.as_mut().now_or_never().is_none());
         assert_eq!(read("{}".into()).await.unwrap(), "{}");
-        drop(stalled);
-        assert_eq!(read(vec![0_u8; memory.max()].into()).await.unwrap().len(), memory.max());
+        assert_eq!(first.await.unwrap_err().to_json()["status"], 503);
+        assert!(second.as_mut().now_or_never().is_none());
     }
 
     #[test]

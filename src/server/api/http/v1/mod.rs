@@ -10,6 +10,7 @@
 //! - `guard`: which clients and which pages are served; `route`: paths and methods
 //! - `environments`: the environment that a site selects
 //! - `input`: reads bodies, headers and query strings; `problem`: writes errors; `compression`: gzip
+//! - `bodies`: bounds the memory of incomplete bodies
 //! - `calls`: commands and queries; `batch`: many of them in one request
 //! - `exactly_once`: the headers for keys and sessions; `hooks`: signed webhooks of other services
 //! - `resources`: logins, leases and sessions; `events`: event streams
@@ -18,6 +19,7 @@
 //! - `openapi`: describes a machine; `schema`: its types as JSON Schema
 
 mod batch;
+pub(super) mod bodies;
 mod calls;
 mod compression;
 mod environments;
@@ -45,6 +47,7 @@ use axum::http::{HeaderValue, Method, Request, StatusCode, header};
 use axum::response::Response;
 use tonic::Code;
 
+use self::bodies::IncompleteBodies;
 pub use self::guard::ApiGuard;
 use self::input::BodyLimit;
 use self::problem::Problem;
@@ -56,7 +59,7 @@ use crate::api::auth::{self, Caller, Refusal};
 use crate::api::{ServiceContext, audit};
 use crate::error::Error;
 use crate::interface::Interface;
-use crate::limit::Limit;
+use crate::memory::Share;
 use crate::node::json_line;
 
 /// The beginning of all paths of the API.
@@ -64,14 +67,14 @@ pub const PREFIX: &str = "/v1/";
 
 const JSON: &str = "application/json";
 const BYTES: &str = "application/octet-stream";
-/// Memory for the incomplete bodies of all end users and anonymous callers.
-const STRANGERS_BODIES_BYTES_MAX: usize = 256 << 20;
 
 /// The HTTP API of a node.
 pub struct HttpApi {
     pub context: Arc<ServiceContext>,
     guard: ApiGuard,
-    strangers_bodies: Limit,
+    /// Apart, so that strangers cannot displace the requests of trusted callers.
+    strangers_bodies: IncompleteBodies,
+    trusted_bodies: IncompleteBodies,
 }
 
 /// A request that was admitted.
@@ -104,7 +107,9 @@ impl ClientCheck {
 
 impl HttpApi {
     pub fn new(context: Arc<ServiceContext>, guard: ApiGuard) -> HttpApi {
-        HttpApi { context, guard, strangers_bodies: Limit::new(STRANGERS_BODIES_BYTES_MAX) }
+        let [strangers_bodies, trusted_bodies] =
+            [(); 2].map(|()| IncompleteBodies::new(Share::Bodies.planned_bytes()));
+        HttpApi { context, guard, strangers_bodies, trusted_bodies }
     }
 
     /// Answers one request.
@@ -309,8 +314,9 @@ impl Admitted<'_> {
     }
 
     async fn read_body(&self, body: &mut Body, limit: BodyLimit) -> Result<Bytes, Problem> {
-        let memory = self.caller.is_stranger().then_some(&self.api.strangers_bodies);
-        let bytes = input::read_body(self.head, body, limit, memory).await?;
+        let bodies =
+            if self.caller.is_stranger() { &self.api.strangers_bodies } else { &self.api.trusted_bodies };
+        let bytes = input::read_body(self.head, body, limit, bodies).await?;
         // Users may have been disabled while the body arrived.
         if self.had_users && !self.api.context.node.has_rules() {
             self.api.guard.check_client(&self.api.context, self.head, &self.connection.client)?;

@@ -59,6 +59,7 @@ impl Applier {
         let (mut inputs, at) =
             (InputRecords::default(), (self.group, self.applied_state.module, entry.index));
         let run = || stored.speculate(&self.applied_state, entry.index, &batch, self.view.clone());
+        let run = || replica.noting_waits(&context.clock, run);
         let Some(result) = calls::measure(&mut inputs, at, run) else { return };
         let (fuel, took_ns) = (take_fuel_used(), context.clock.elapsed_ns() - begun_ns);
         let is_quick = result.as_ref().is_ok_and(|applied| {

@@ -11,13 +11,13 @@ use parking_lot::Mutex;
 
 use super::output::CRASH;
 use crate::id::Index;
+use crate::memory::Share;
 use crate::messages::calls::LogRecord;
 use crate::node::rpc::{CallLogPart, QueryPosition};
 use crate::time;
 
 /// For the inputs of a replica, and again for its queries.
 const RING_BYTES_MAX: usize = 1 << 20;
-const NODE_BYTES_MAX: usize = 32 << 20;
 /// This many crashes of a ring outlast the lines around them.
 const OLD_CRASHES_MAX: usize = 16;
 /// The bytes that a record counts besides its texts.
@@ -86,7 +86,7 @@ struct Rings {
 impl Rings {
     fn add(&mut self, id: RingId, records: Vec<LogRecord>) {
         self.change(id, |ring| records.into_iter().for_each(|record| ring.push(record)));
-        while self.bytes > NODE_BYTES_MAX
+        while self.bytes > Share::Records.bytes() / 2
             && let Some(&(_, largest)) = self.by_size.last()
         {
             self.change(largest, Ring::drop_oldest);
@@ -224,7 +224,7 @@ mod tests {
         let (quiet, noisy) = (buffers.open(), [(); 40].map(|()| buffers.open()));
         quiet.add_inputs(records(1..2));
         noisy.iter().for_each(|buffer| buffer.add_inputs(records(1..5)));
-        assert_eq!(buffers.0.lock().bytes, NODE_BYTES_MAX);
+        assert_eq!(buffers.0.lock().bytes, Share::Records.bytes() / 2);
         assert_eq!(indexes(&quiet.read(Default::default(), Index(9)).inputs), [1]);
         drop((quiet, noisy));
         let rings = buffers.0.lock();

@@ -21,9 +21,8 @@ use self::admission::Admission;
 use super::read_tracker::TrackedReads;
 use crate::id::Index;
 use crate::machine::outcome::Refusal;
+use crate::memory;
 
-/// The budget, as a multiple of `limits.watch_queue_bytes_max`.
-const MEMORY_FACTOR: usize = 2;
 /// The budget has room for this many of the largest entries.
 const ENTRIES_MIN: usize = 64;
 /// The memory for an entry, besides its answer and its spans.
@@ -135,7 +134,16 @@ impl Entries {
     fn insert(&mut self, entry: CacheEntry, bytes_max: usize) -> Vec<CacheEntry> {
         let former = self.positions.get(&entry.hash).copied();
         let mut removed = Vec::from_iter(former.map(|position| self.remove(position)));
+        removed.extend(self.evict(bytes_max.saturating_sub(entry.bytes)));
         self.bytes += entry.bytes;
+        self.positions.insert(entry.hash, self.ring.len());
+        self.ring.push(entry);
+        removed
+    }
+
+    /// Removes entries until the rest has at most this size, and returns them.
+    fn evict(&mut self, bytes_max: usize) -> Vec<CacheEntry> {
+        let mut removed = Vec::new();
         while self.bytes > bytes_max {
             self.hand = (self.hand + 1) % self.ring.len();
             let other = &mut self.ring[self.hand];
@@ -143,8 +151,6 @@ impl Entries {
                 removed.push(self.remove(self.hand));
             }
         }
-        self.positions.insert(entry.hash, self.ring.len());
-        self.ring.push(entry);
         removed
     }
 
@@ -173,8 +179,7 @@ pub struct QueryCache {
 
 impl QueryCache {
     /// An empty cache, which reports its size in `bytes`.
-    pub fn new(watch_queue_bytes_max: usize, bytes: Gauge) -> QueryCache {
-        let bytes_max = watch_queue_bytes_max.saturating_mul(MEMORY_FACTOR);
+    pub fn new(bytes_max: usize, bytes: Gauge) -> QueryCache {
         QueryCache { entries: Mutex::default(), admission: Admission::default(), bytes_max, bytes }
     }
 
@@ -206,8 +211,13 @@ impl QueryCache {
         self.change(|entries| {
             let used_ms = entries.now_ms;
             let entry = CacheEntry { hash, outcome, reads, end_ms, bytes, is_referenced: false, used_ms };
-            entries.insert(entry, self.bytes_max)
+            entries.insert(entry, memory::reduced(self.bytes_max))
         });
+    }
+
+    /// Drops entries while memory is short.
+    pub fn fit(&self) {
+        self.change(|entries| entries.evict(memory::reduced(self.bytes_max)));
     }
 
     /// Drops some of the entries that are outdated or idle. `now_ms` counts from the start of the node.

@@ -11,14 +11,12 @@ use crate::error::Fault;
 use crate::id::GroupId;
 use crate::machine::batch::Batch;
 use crate::machine::stored::Stored;
+use crate::memory::Share;
 use crate::node::disk::DiskLevel;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::machine::OpenMachine;
 use crate::node::replica::sweep::Visit;
 use crate::priority::lower_priority;
-
-/// The memory for the windows of all machines.
-const NODE_BYTES_MAX: usize = 64 << 20;
 
 /// The longest time for which a view is kept. A busy machine drops its segments earlier, and reads nothing.
 const PINNED_MS_MAX: u64 = 60_000;
@@ -59,8 +57,8 @@ impl RecentUpkeep {
         }
         let mut open = Vec::from_iter(visit.machines.iter().filter_map(|machine| machine.open.as_ref().ok()));
         open.retain(|open| self.measure(open) > 0);
-        if self.bytes > NODE_BYTES_MAX
-            && let Some(share) = fair_share(self.sizes.values().copied().collect(), NODE_BYTES_MAX)
+        if self.bytes > Share::Records.bytes()
+            && let Some(share) = fair_share(self.sizes.values().copied().collect(), Share::Records.bytes())
         {
             for open in &open {
                 open.replica.recent.shrink_to(share);

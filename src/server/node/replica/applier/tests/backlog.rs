@@ -8,9 +8,9 @@ use statehouse_internal_client::diagnosis::Diagnosis;
 use super::{Rig, command, entry, until};
 use crate::catalog::BalanceSettings;
 use crate::id::{Index, Term};
+use crate::memory::Share;
 use crate::messages::Consistency;
 use crate::node::replica::Replica;
-use crate::node::replica::backlog::BYTES_MAX;
 use crate::node::replica::workers::fairness::Fairness;
 use crate::node::rpc::{Transfer, Transfers};
 use crate::raft::Role;
@@ -74,7 +74,7 @@ async fn a_follower_with_a_full_backlog_takes_no_entries_stops_no_majority_and_r
     let first = add().await;
     until("the follower has the entry", async || log().await.committed >= first.0).await;
     // As if that entry were large.
-    replica.backlog().add(first, BYTES_MAX, slow.context().clock.elapsed_ns() / 1_000_000);
+    replica.backlog().add(first, Share::Backlog.bytes(), slow.context().clock.elapsed_ns() / 1_000_000);
     let ignored = add().await;
     // More than the appends that a leader keeps in flight.
     for _ in 0..80 {

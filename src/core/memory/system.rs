@@ -1,4 +1,5 @@
-//! The memory that this process may use: the computer's, or less in a container or a systemd unit.
+//! The memory that this process uses, and that it may use: the computer's, or less in a container or a
+//! systemd unit.
 
 use std::path::Path;
 use std::sync::LazyLock;
@@ -14,6 +15,25 @@ pub fn available_bytes() -> usize {
     *BYTES
 }
 
+/// The memory of this process that the kernel cannot drop, as it can the pages of files. Only Linux reports
+/// it.
+pub fn used_bytes() -> Option<usize> {
+    let pages = std::fs::read_to_string("/proc/self/statm").ok()?;
+    let mut fields = pages.split(' ').skip(1).map(|field| field.parse::<usize>().ok());
+    let (resident, of_files) = (fields.next()??, fields.next()??);
+    Some(resident.saturating_sub(of_files) * rustix::param::page_size())
+}
+
+/// The memory that the computer could still give, if it dropped its caches of files.
+pub fn free_bytes() -> Option<usize> {
+    field_bytes(&std::fs::read_to_string("/proc/meminfo").ok()?, "MemAvailable:")
+}
+
+fn field_bytes(meminfo: &str, name: &str) -> Option<usize> {
+    let value = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
+    Some(value.split_whitespace().next()?.parse::<usize>().ok()? << 10)
+}
+
 /// The computer's memory, for a system without `/proc`.
 fn physical_bytes() -> Option<usize> {
     // SAFETY: the call takes no pointer.
@@ -23,18 +43,18 @@ fn physical_bytes() -> Option<usize> {
 
 /// The least of the computer's memory and the limits of the process's control groups and their parents.
 fn limit(read: impl Fn(&Path) -> Option<String>) -> Option<usize> {
-    let total_kib =
-        |info: String| info.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse::<usize>().ok();
     let mut limits =
-        Vec::from_iter(read(Path::new("/proc/meminfo")).and_then(total_kib).map(|kib| kib << 10));
+        Vec::from_iter(read(Path::new("/proc/meminfo")).and_then(|it| field_bytes(&it, "MemTotal:")));
     for line in read(Path::new("/proc/self/cgroup")).unwrap_or_default().lines() {
-        let (root, file, group) = match Vec::from_iter(line.splitn(3, ':'))[..] {
-            [_, "", group] => ("/sys/fs/cgroup", "memory.max", group),
-            [_, "memory", group] => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes", group),
+        // Above `memory.high`, the kernel slows a process down until it hardly runs.
+        let (root, files, group): (_, &[_], _) = match Vec::from_iter(line.splitn(3, ':'))[..] {
+            [_, "", group] => ("/sys/fs/cgroup", &["memory.max", "memory.high"], group),
+            [_, "memory", group] => ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"], group),
             _ => continue,
         };
         let groups = Path::new(group.trim_start_matches('/')).ancestors();
-        let texts = groups.filter_map(|group| read(&Path::new(root).join(group).join(file)));
+        let paths = groups.flat_map(|group| files.iter().map(move |it| Path::new(root).join(group).join(it)));
+        let texts = paths.filter_map(|path| read(&path));
         limits.extend(texts.filter_map(|text| text.trim().parse::<usize>().ok()));
     }
     limits.into_iter().min()
@@ -61,6 +81,7 @@ mod tests {
         assert_eq!(limit_with("0::/a/b\n", &[own]), Some(8_192));
         assert_eq!(limit_with("0::/a/b\n", &[own, ("/sys/fs/cgroup/a/memory.max", "500\n")]), Some(500));
         assert_eq!(limit_with("0::/\n", &[("/sys/fs/cgroup/memory.max", "600\n")]), Some(600));
+        assert_eq!(limit_with("0::/a/b\n", &[own, ("/sys/fs/cgroup/a/b/memory.high", "400\n")]), Some(400));
         let mounted = ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "700\n");
         assert_eq!(limit_with("5:cpu:/x\n4:memory:/docker/1\n", &[mounted]), Some(700));
     }
