@@ -58,6 +58,22 @@ groups:
           summary: "{{ $labels.instance }} is slow to apply committed entries."
           description: Check the node's processors, and the fuel that its machines use.
 
+      - alert: StatehouseMachineBusy
+        expr: rate(statehouse_machine_busy_milliseconds_total{machine!="_other"}[5m]) > 750
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The machine {{ $labels.machine }} nearly fills its one core on {{ $labels.instance }}."
+          description: Find its dearest functions with `statehouse machine show`, or split it by key.
+
+      - alert: StatehouseMemoryShort
+        expr: statehouse_memory_halvings > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is short of memory, and has shrunk its caches."
+          description: Give the node more memory, or move machines to other nodes.
+
       - alert: StatehouseDiskLow
         expr: statehouse_disk_used_percent > 80
         for: 10m

@@ -101,6 +101,31 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'statehouse_machine_busy_milliseconds_total{job="statehouse", instance="a", machine="m"}', values: "0+48000x60"}
+      - {series: 'statehouse_machine_busy_milliseconds_total{job="statehouse", instance="a", machine="n"}', values: "0+42000x60"}
+      - {series: 'statehouse_machine_busy_milliseconds_total{job="statehouse", instance="a", machine="_other"}', values: "0+90000x60"}
+      - {series: 'statehouse_memory_halvings{job="statehouse", instance="a"}', values: "2x60"}
+      - {series: 'statehouse_memory_halvings{job="statehouse", instance="b"}', values: "1x60"}
+    alert_rule_test:
+      - {alertname: StatehouseMachineBusy, eval_time: 14m, exp_alerts: []}
+      - alertname: StatehouseMachineBusy
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse, instance: a, machine: m}
+            exp_annotations:
+              summary: The machine m nearly fills its one core on a.
+              description: Find its dearest functions with `statehouse machine show`, or split it by key.
+      - {alertname: StatehouseMemoryShort, eval_time: 9m, exp_alerts: []}
+      - alertname: StatehouseMemoryShort
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: statehouse, instance: a}
+            exp_annotations:
+              summary: a is short of memory, and has shrunk its caches.
+              description: Give the node more memory, or move machines to other nodes.
+
+  - interval: 1m
+    input_series:
       - {series: 'statehouse_disk_used_percent{job="statehouse", instance="a"}', values: "81x60"}
       - {series: 'statehouse_disk_used_percent{job="statehouse", instance="b"}', values: "80x60"}
     alert_rule_test:
