@@ -148,6 +148,12 @@ def check_tables(folder: Path) -> str:
         return follow(page, folder / "tables", {"STATEHOUSE_ENDPOINTS": node.client})
 
 
+def check_splitting(folder: Path) -> str:
+    with cluster(folder / "splitting-node", 1) as [node]:
+        page = (PROJECT / "docs/splitting.md").read_text()
+        return follow(page, folder / "splitting", {"STATEHOUSE_ENDPOINTS": node.client})
+
+
 def check_readme(folder: Path) -> str:
     """Follows the README's bank in an empty home folder, without componentize-py, and then runs the bank's tests."""
     client, http = (f"127.0.0.1:{port}" for port in free_ports(2))
