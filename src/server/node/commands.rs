@@ -266,19 +266,23 @@ impl Commands {
     ) -> Result<QueryResponse, Error> {
         let of_machine = machine.serving()?.long_queries.clone().acquire_owned().await;
         self.context.metrics.queries_long.inc();
-        let user = requester.principal(&self.catalog, &machine.record.name).into_owned();
-        let (budget, applied) = (self.config.query_budget(), machine.serving()?.replica.read_state().applied);
         let (caller, queried) = (requester.clone(), machine.clone());
+        let (catalog, budget) = (self.catalog.clone(), self.config.query_budget());
         let query = move |open: &OpenMachine, context: &NodeContext| {
-            let asked = (&*user, &*request);
+            // The roles and the module may have changed during the wait for the permits.
+            let user = caller.principal(&catalog, &queried.record.name);
+            let (applied, asked) = (open.replica.read_state().applied, (&*user, &*request));
             let answered = match &open.queries {
                 QueryExecutor::Stored(queries) => queries.query_long(&open.replica, context, asked, budget),
                 QueryExecutor::Resident(resident) => resident.query(&open.replica, context, asked),
             };
-            answered.inspect_err(|why| caller.count_failure(&queried.record.name, &request, why))
+            Ok((
+                applied,
+                answered.inspect_err(|why| caller.count_failure(&queried.record.name, &request, why)),
+            ))
         };
-        let answered =
-            self.router.run_long_query((&machine, of_machine), (turn, WorkKind::Query), query).await?;
+        let (applied, answered) =
+            self.router.run_long_query((&machine, of_machine), (turn, WorkKind::Query), query).await??;
         match answered {
             Err(Error::Fault(_)) if self.context.is_interrupted() => {
                 Err(Error::Unavailable("the node is stopping; the query was not answered".into()))
