@@ -63,6 +63,11 @@ pub(super) struct AccessPlanner<'a> {
     pub unlisted: Option<Unlisted>,
 }
 
+/// The context of the error for a deployer who may not read the roles.
+#[derive(Debug, thiserror::Error)]
+#[error("the file's roles, issuers and destinations need an administrator; --machines-only leaves them out")]
+pub struct NeedsAdministrator;
+
 /// Gives the node of `module dev` the application's destinations and, once its machines run, its roles.
 /// Returns the reason for each step that it has left out, because one of the `others` lists that part.
 pub async fn configure_locally(
@@ -102,12 +107,7 @@ impl AccessState {
         let spec = &application.access;
         let roles = match client.roles().await {
             Err(Error::Denied(_)) if spec.is_empty() => return Ok(None),
-            Err(denied @ Error::Denied(_)) => {
-                return Err(denied).context(
-                    "the file's roles, issuers and destinations need an administrator; --machines-only \
-                     leaves them out",
-                );
-            }
+            Err(denied @ Error::Denied(_)) => return Err(denied).context(NeedsAdministrator),
             roles => roles?,
         };
         let public = match client.public_access().await {
@@ -539,6 +539,8 @@ impl AccessPlanner<'_> {
 
     pub fn plan_issuers(&self, same_users: bool, plan: &mut DeployPlan) {
         let (issuers, state, unlisted) = (&self.application.access.issuers, self.state, self.unlisted);
+        // Further steps for these would only repeat their refusal.
+        let mut renamed = BTreeSet::new();
         for wanted in issuers {
             let former = state.issuers.iter().chain(&state.removed_issuers).find(|it| it.name == wanted.name);
             if let Some(former) = former.filter(|_| !same_users) {
@@ -547,16 +549,17 @@ impl AccessPlanner<'_> {
             let mut others = state.issuers.iter().filter(|it| it.name != wanted.name);
             if let Some(found) = others.find(|it| it.shares_tokens_with(wanted)) {
                 plan.refusals.push(shared_users(&found.name, &wanted.name));
-                return;
+                renamed.extend([&found.name, &wanted.name]);
             }
         }
-        for found in state.issuers.iter().filter(|found| issuers.iter().all(|it| it.name != found.name)) {
+        let others = state.issuers.iter().filter(|found| issuers.iter().all(|it| it.name != found.name));
+        for found in others.filter(|it| !renamed.contains(&it.name)) {
             let mut wanted = found.clone();
             let has_left = self.had_alone(PartKind::Issuer, &found.name);
             wanted.retain_roles(|name| !has_left && !self.governs_role(name));
             plan_issuer(Some(found), wanted, false, unlisted, plan);
         }
-        for wanted in issuers {
+        for wanted in issuers.iter().filter(|it| !renamed.contains(&it.name)) {
             plan_issuer(
                 state.issuers.iter().find(|it| it.name == wanted.name),
                 wanted.settings(),

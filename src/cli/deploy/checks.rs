@@ -1,5 +1,6 @@
 //! Finds the reasons not to deploy that only the cluster knows. Changes nothing, but uploads modules.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -27,20 +28,15 @@ const START_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Checks the open steps of a plan, and adds the findings to it. It goes on after a refusal or a failure, so
 /// that one run names all.
-pub async fn run(
-    client: &Client,
-    application: &Application,
-    plan: &mut DeployPlan<'_>,
-    is_json: bool,
-) -> anyhow::Result<()> {
+pub async fn run(client: &Client, application: &Application, plan: &mut DeployPlan<'_>, is_json: bool) {
     let mut checker =
         StepChecker { client, application, is_json, refusals: Vec::new(), rehearsals: Vec::new() };
-    let mut failures = Vec::new();
-    for step in plan.steps.iter_mut().filter(|step| !step.is_done) {
+    let is_foreign = |step: &DeployStep| step.part.as_ref().is_some_and(|part| plan.foreign.contains(part));
+    for step in plan.steps.iter_mut().filter(|step| !step.is_done && !is_foreign(step)) {
         let Err(why) = checker.check(step).await else { continue };
         let is_silent =
             matches!(why.downcast_ref(), Some(Error::Unavailable(_) | Error::DeadlineExceeded(_)));
-        failures.push(why.context(format!("cannot {}", step.title())));
+        plan.failures.push((format!("cannot {}", step.title()), why));
         // Each further step would wait as long.
         if is_silent {
             break;
@@ -48,11 +44,6 @@ pub async fn run(
     }
     plan.refusals.append(&mut checker.refusals);
     plan.rehearsals.append(&mut checker.rehearsals);
-    if plan.refusals.is_empty() && failures.len() == 1 {
-        return Err(failures.remove(0).context("nothing was changed"));
-    }
-    plan.refusals.extend(failures.iter().map(|why| output::printable_lines(&format!("{why:#}"))));
-    Ok(())
 }
 
 struct StepChecker<'a> {
@@ -80,6 +71,9 @@ impl StepChecker<'_> {
         }
         compare(client, upgrade, &mut step.details).await?.into_iter().for_each(&mut refuse);
         if options.no_rehearsal {
+            if application.invariants_of(&spec.name).any(|it| it.suits_rehearsals()) {
+                step.details.push("warning: without a rehearsal, its invariants are not checked".into());
+            }
             return Ok(());
         }
         let report = run_rehearsal(client, application, upgrade).await;
@@ -90,7 +84,7 @@ impl StepChecker<'_> {
         step.details.push(summary(&report));
         let violations =
             invariants::judge(application, &report, options.accept_violations, &mut step.details);
-        objection(&report, options.accept_differences).into_iter().chain(violations).for_each(refuse);
+        objections(&report, options.accept_differences).into_iter().chain(violations).for_each(refuse);
         self.rehearsals.push(report);
         Ok(())
     }
@@ -168,35 +162,53 @@ async fn run_rehearsal(
     }
 }
 
-/// The reason to refuse an upgrade after its rehearsal. Interfaces and tables were judged before.
-fn objection(report: &RehearsalReport, accepts_differences: bool) -> Option<String> {
+/// The reasons to refuse an upgrade after its rehearsal. Interfaces and tables were judged before.
+fn objections(report: &RehearsalReport, accepts_differences: bool) -> Vec<String> {
+    const REMEDY: &str = "Correct the module, or mend the rows with `statehouse table put` or `delete`";
+    const SKIP: &str = "give --no-rehearsal, which skips all checks of rehearsals, for all machines";
     let calls = report.queries.iter().chain(&report.waiting).map(|calls| &calls.findings);
-    let all = calls.chain(report.migration.iter().map(|it| &it.findings)).chain([&report.findings]);
-    let findings = Vec::from_iter(all.flat_map(|findings| &findings.0));
-    let [crash, unreadable] =
-        [FindingKind::Crash, FindingKind::Unreadable].map(|kind| findings.iter().find(|it| it.kind == kind));
-    let differences = report.problems() - report.breaking_changes.len() - report.data_losses.len();
-    let remedy = "Correct the module, or mend the rows with `statehouse table put` or `delete`";
-    if let Some(RehearsalFinding { group, count, examples, .. }) = unreadable {
+    let all = report.migration.iter().map(|it| &it.findings).chain(calls).chain([&report.findings]);
+    let findings = Vec::from_iter(all.flat_map(|findings| &findings.0).filter(|it| it.is_problem));
+    let of_kind = |kind| findings.iter().filter(move |it| it.kind == kind);
+    let mut reasons = Vec::new();
+    // A query that reads such a row reports it again.
+    let mut tables = BTreeSet::new();
+    let unreadable = of_kind(FindingKind::Unreadable).filter(|it| tables.insert(&it.group));
+    for RehearsalFinding { group, count, examples, .. } in unreadable {
         let rows = examples
             .iter()
             .filter_map(|row| Some(format!("\n  row {}: {}", row.key.as_ref()?, row.after.as_ref()?)));
         let rows = String::from_iter(rows);
-        Some(format!("the new module cannot read {count} of the rows of `{group}`:{rows}\n{remedy}"))
-    } else if let Some(MigrationReport { failure: Some(why), rows, .. }) = &report.migration {
-        let remedy = if rows.total > 0 { format!(". {remedy}") } else { String::new() };
-        Some(format!("the migration fails in the rehearsal: {why}{remedy}"))
-    } else if let Some(finding) = crash {
-        Some(format!(
-            "`{}` fails in the rehearsal, with the present settings. Correct it, or give --no-rehearsal",
-            finding.group
-        ))
-    } else if let Some(why) = &report.interruption {
-        Some(format!("the rehearsal ended early: {why}. Try again, or give --no-rehearsal"))
-    } else {
-        let text = "the rehearsal has found differences. If you intend them, give --accept-differences";
-        (differences > 0 && !accepts_differences).then(|| text.into())
+        reasons.push(format!("the new module cannot read {count} of the rows of `{group}`:{rows}\n{REMEDY}"));
     }
+    // Rows that cannot be read are the cause of such a failure.
+    if reasons.is_empty()
+        && let Some(MigrationReport { failure: Some(why), rows, .. }) = &report.migration
+    {
+        let remedy = if rows.total > 0 { format!(". {REMEDY}") } else { String::new() };
+        reasons.push(format!("the migration fails in the rehearsal: {why}{remedy}"));
+    }
+    if report.migration.as_ref().is_some_and(MigrationReport::has_failed) {
+        reasons.push(
+            "some checks, such as those of invariants, have to wait until its migration succeeds".into(),
+        );
+    }
+    for function in BTreeSet::from_iter(of_kind(FindingKind::Crash).map(|it| &it.group)) {
+        reasons.push(format!(
+            "`{function}` fails in the rehearsal, with the present settings. Correct it, or {SKIP}"
+        ));
+    }
+    if let Some(why) = &report.interruption {
+        reasons.push(format!("the rehearsal ended early: {why}. Try again, or {SKIP}"));
+    }
+    let differs = findings.iter().any(|it| !matches!(it.kind, FindingKind::Crash | FindingKind::Unreadable))
+        || report.costs.iter().any(|cost| cost.is_problem());
+    if differs && !accepts_differences {
+        reasons.push(
+            "the rehearsal has found differences. If you intend them, give --accept-differences".into(),
+        );
+    }
+    reasons
 }
 
 fn summary(report: &RehearsalReport) -> String {

@@ -41,7 +41,7 @@ use clap::Args;
 use futures_util::future;
 use serde_json::json;
 
-use self::access::{AccessPlanner, AccessState, Unlisted};
+use self::access::{AccessPlanner, AccessState, NeedsAdministrator, Unlisted};
 use self::artifact::Artifact;
 use self::bindings::BindingPlanner;
 use self::machines::{DeployedMachine, MachineTarget};
@@ -98,7 +98,8 @@ pub struct Deploy {
     /// Upgrade even if a module would break clients
     #[arg(long)]
     force: bool,
-    /// Do not rehearse; interfaces and tables are still checked
+    /// Do not rehearse, and so check no rows, differences or invariants; interfaces and tables are still
+    /// checked
     #[arg(long)]
     no_rehearsal: bool,
     /// Deploy this build even if its sources run already, or were rolled back
@@ -156,6 +157,11 @@ struct Deployment<'a> {
 
 impl Deploy {
     pub async fn run(self, global: &Global) -> anyhow::Result<()> {
+        self.run_with(global, None).await
+    }
+
+    /// With a `denial`, it only looks for further refusals.
+    async fn run_with(self, global: &Global, denial: Option<Error>) -> anyhow::Result<()> {
         let purpose = if self.machines_only { FileUse::MachinesOnly } else { FileUse::Deployment };
         let overrides = self.machine.read()?;
         let application = Application::read(&self.directory, purpose, &overrides, self.env.as_deref())?;
@@ -171,7 +177,13 @@ impl Deploy {
              false`"
         );
         // Before the builds, so that a faster deployment of newer sources is noticed, and not replaced.
-        let view = self.read_cluster(client, application, cluster.is_some()).await?;
+        let view = match self.read_cluster(client, application, cluster.is_some()).await {
+            Err(why) if why.is::<NeedsAdministrator>() => {
+                let rest = Deploy { machines_only: true, ..self };
+                return Box::pin(rest.run_with(global, Some(why.downcast()?))).await;
+            }
+            view => view?,
+        };
         let artifacts = Artifact::build_all(client, &application.machines, self.redeploy).await?;
         let targets = application.machines.iter().zip(&artifacts);
         let targets =
@@ -201,7 +213,13 @@ impl Deploy {
             has_access: view.access.is_some(),
             has_chosen_name: overrides.name.is_some(),
         };
-        let mut plan = deployment.plan(&view)?;
+        let mut plan = deployment.plan(&view, self.unlisted)?;
+        plan.failures.extend(denial.map(|why| (NeedsAdministrator.to_string(), why.into())));
+        if self.unlisted.is_none() && !plan.refusals.is_empty() {
+            let mut further = deployment.plan(&view, Some(Unlisted::Revoke))?.refusals;
+            further.retain(|it| !plan.refusals.contains(it));
+            plan.refusals.extend(further.iter().map(|it| format!("with `--unlisted revoke`: {it}")));
+        }
         let result = deployment.carry_out(&mut plan, global.json).await;
         if global.json {
             let mut report = plan.to_json(self.dry_run, result.is_ok());
@@ -251,9 +269,9 @@ fn endpoints_of<'a>(application: &'a Application, global: &'a Global) -> Result<
 impl Deployment<'_> {
     /// Orders the steps so that each finds those that it needs: code uses destinations and other machines,
     /// and a grant names functions.
-    fn plan(&self, view: &ClusterView) -> anyhow::Result<DeployPlan<'_>> {
+    fn plan(&self, view: &ClusterView, unlisted: Option<Unlisted>) -> anyhow::Result<DeployPlan<'_>> {
         let (mut plan, options, application) = (DeployPlan::default(), self.options, self.application);
-        let (ownership, records, unlisted) = (&self.ownership, &view.records.applications, options.unlisted);
+        let (ownership, records) = (&self.ownership, &view.records.applications);
         let planner = view.access.as_ref().map(|state| AccessPlanner {
             state,
             application,
@@ -289,7 +307,7 @@ impl Deployment<'_> {
         } else {
             self.note_uncompared(&mut plan);
         }
-        self.plan_bindings(view, &mut plan);
+        self.plan_bindings(view, unlisted, &mut plan);
         if self.cluster.is_none() && !application.is_project_only {
             let text = "the cluster records applications only from version 10 on";
             plan.warnings.push(format!("{text}, so a role or destination that leaves the file may stay"));
@@ -318,9 +336,14 @@ impl Deployment<'_> {
         Ok(plan)
     }
 
-    fn plan_bindings<'p>(&'p self, view: &ClusterView, plan: &mut DeployPlan<'p>) {
+    fn plan_bindings<'p>(
+        &'p self,
+        view: &ClusterView,
+        unlisted: Option<Unlisted>,
+        plan: &mut DeployPlan<'p>,
+    ) {
         let Deployment { application, options, ownership, .. } = self;
-        let (list, unlisted, replaces_secrets) = (&view.records, options.unlisted, options.replace_secrets);
+        let (list, replaces_secrets) = (&view.records, options.replace_secrets);
         let planner = BindingPlanner { application, ownership, list, unlisted, replaces_secrets };
         if self.cluster.is_none() {
             return planner.note_unsupported(plan);
@@ -411,15 +434,15 @@ impl Deployment<'_> {
 
     async fn carry_out(&self, plan: &mut DeployPlan<'_>, is_json: bool) -> anyhow::Result<()> {
         let report = |line: &str| if is_json { Ok(()) } else { plan::print(line) };
-        if plan.refusals.is_empty() {
+        if plan.refusals.is_empty() && plan.failures.is_empty() {
             self.confirm(plan).await?;
         }
-        checks::run(self.client, self.application, plan, is_json).await?;
+        checks::run(self.client, self.application, plan, is_json).await;
         if !is_json {
             self.print_heading(!plan.steps.is_empty())?;
             plan.print()?;
         }
-        ensure!(plan.refusals.is_empty(), "nothing was changed:\n  {}", plan.refusals.join("\n  "));
+        plan.check()?;
         if self.options.dry_run {
             return report(if plan.steps.is_empty() {
                 "nothing to change"
@@ -472,7 +495,8 @@ impl Deployment<'_> {
         for _ in 0..LOOKS_MAX {
             let since_reading = Clock::start();
             let view = self.options.read_cluster(self.client, self.application, self.cluster.is_some()).await;
-            let fresh = self.plan(&view.with_context(|| format!("{stopped}, and can be run again"))?)?;
+            let view = view.with_context(|| format!("{stopped}, and can be run again"))?;
+            let fresh = self.plan(&view, self.options.unlisted)?;
             ensure!(fresh.refusals.is_empty(), "{stopped}:\n  {}", fresh.refusals.join("\n  "));
             if let Some(step) = fresh.steps.iter().find(|step| !plan.has(step)) {
                 bail!(

@@ -199,8 +199,15 @@ impl<'a> Ownership<'a> {
             let sharers = self.sharers(records, &part);
             if !sharers.is_empty() {
                 let is_claim = part.kind() == PartKind::Machine && !self.had(PartKind::Machine, &part.name);
-                let list = if is_claim { &mut findings } else { &mut plan.warnings };
-                list.push(format!("the {part} is a part of {}", shown("application", &sharers)));
+                let text = format!("the {part} is a part of {}", shown("application", &sharers));
+                match is_claim {
+                    true if is_accepted => findings.push(text),
+                    true => {
+                        findings.push(format!("{text}, so its new module was not checked"));
+                        plan.foreign.push(part);
+                    }
+                    false => plan.warnings.push(text),
+                }
             }
         }
         if is_accepted {

@@ -2,6 +2,7 @@
 
 use std::fmt::{Debug, Display};
 
+use anyhow::{anyhow, ensure};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use statehouse_internal_client::access::v1::DestinationOptions;
@@ -27,6 +28,10 @@ pub struct DeployPlan<'a> {
     pub warnings: Vec<String>,
     /// The reasons not to begin, each with its remedy.
     pub refusals: Vec<String>,
+    /// The checks that could not be made, each with its cause. They are reasons not to begin too.
+    pub failures: Vec<(String, anyhow::Error)>,
+    /// The machines that the file has taken from another application without consent. They are not checked.
+    pub foreign: Vec<ApplicationPart>,
     pub rehearsals: Vec<RehearsalReport>,
 }
 
@@ -213,6 +218,28 @@ impl<'a> DeployPlan<'a> {
         Ok(())
     }
 
+    /// The refusals and the failures.
+    fn reasons(&self) -> Vec<String> {
+        let failures = self.failures.iter().map(|(title, why)| format!("{title}: {why:#}"));
+        self.refusals.iter().cloned().chain(failures.map(|text| output::printable_lines(&text))).collect()
+    }
+
+    /// Fails with all reasons not to begin, if there are any. The last failure stays the error's cause, from
+    /// which scripts get their `reason`.
+    pub fn check(&mut self) -> anyhow::Result<()> {
+        let list = |lines: &[String]| format!("nothing was changed:\n  {}", lines.join("\n  "));
+        let last = self.failures.pop();
+        let mut lines = self.reasons();
+        let Some((title, why)) = last else {
+            ensure!(lines.is_empty(), list(&lines));
+            return Ok(());
+        };
+        // The report in JSON is made later.
+        self.failures.push((title.clone(), anyhow!("{why:#}")));
+        lines.push(title);
+        Err(why.context(list(&lines)))
+    }
+
     pub fn to_json(&self, is_dry_run: bool, has_succeeded: bool) -> Value {
         let steps = self.steps.iter().map(|DeployStep { verb, kind, name, details, is_done, .. }| {
             json!({ "action": verb, "kind": kind, "name": name, "details": details, "done": is_done })
@@ -222,7 +249,7 @@ impl<'a> DeployPlan<'a> {
             "succeeded": has_succeeded,
             "steps": Value::from_iter(steps),
             "warnings": self.warnings,
-            "refusals": self.refusals,
+            "refusals": self.reasons(),
             "rehearsals": self.rehearsals,
         })
     }

@@ -70,7 +70,8 @@ fn a_missing_right_of_the_deployer_is_named_before_any_change() {
     };
     grant("manage --machine shop");
     grant("watch --machine fees");
-    assert_stopped(checkout.deploy(&node, &format!("--token={ci}")), &["administrator", "--machines-only"]);
+    let all = ["administrator", "--machines-only", "upload", "fees"];
+    assert_stopped(checkout.deploy(&node, &format!("--token={ci}")), &all);
     for (missing, rights) in [("upload", "upload"), ("fees", "manage --machine fees")] {
         let before = changes(&node);
         assert_stopped(deploy(""), &["nothing was changed", missing]);
@@ -82,6 +83,7 @@ fn a_missing_right_of_the_deployer_is_named_before_any_change() {
 
     checkout.save("shop/machine.bin", Variant::Good);
     assert_stopped(deploy(""), &["nothing was changed", "--no-rehearsal"]);
+    assert_stopped(deploy("--json"), &["PERMISSION_DENIED"]);
     grant("query --machine shop");
     assert_eq!(checkout.steps(&node, &format!("shop --token={ci}")), "upgrade machine shop");
 }

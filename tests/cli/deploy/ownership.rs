@@ -4,7 +4,7 @@
 
 use serde_json::json;
 
-use super::{Checkout, FILE, Node, assert_stopped, changes, records, run};
+use super::{Checkout, FILE, Node, Variant, assert_stopped, changes, records, run};
 use crate::harness::process::{assert_has, directory};
 use crate::users::{add, enable};
 
@@ -110,6 +110,12 @@ fn the_parts_of_another_application_are_not_changed_in_passing() {
     let recorded = records(&node);
     let tables = &FILE[FILE.find("[roles").unwrap()..].replace("shop", "blog").replace("visitor", "reader");
     other.write("statehouse.toml", &format!("[machines.blog]\npath = \"shop\"\n{tables}"));
+    let before = changes(&node);
+    assert_stopped(
+        other.deploy(&node, ""),
+        &["with `--unlisted revoke`: ", "grants of customer` also affects"],
+    );
+    assert_eq!(changes(&node), before);
     for owner in ["application", "machine"] {
         let before = changes(&node);
         let steps = ["destination payments", "grants of customer", "anonymous role reader", "issuer login"];
@@ -120,6 +126,19 @@ fn the_parts_of_another_application_are_not_changed_in_passing() {
     }
     assert_eq!(checkout.deploy(&node, "").ok(), "nothing to change");
     assert_eq!(records(&node), recorded);
+}
+
+#[test]
+fn the_machine_of_another_application_is_not_rehearsed_without_consent() {
+    let (node, checkout, other) = (Node::temporary(&[]), Checkout::new(), Checkout::new());
+    checkout.deploy(&node, "").ok();
+    let modules = || run(&node, "module list --json").json().as_array().unwrap().len();
+    let before = modules();
+    other.save("fees.wasm", Variant::RemovedFunction);
+    other.write("statehouse.toml", "application = \"blog\"\n[machines.fees]\nmodule = \"fees.wasm\"");
+    assert_stopped(other.deploy(&node, ""), &["is a part of the application shop", "was not checked"]);
+    assert_eq!(modules(), before);
+    assert_stopped(other.deploy(&node, "--change-shared"), &["would break clients"]);
 }
 
 #[test]

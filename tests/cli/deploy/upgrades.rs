@@ -52,6 +52,15 @@ fn one_run_names_the_refusals_of_rights_interfaces_and_rehearsals() {
 }
 
 #[test]
+fn a_failed_migration_says_which_checks_are_still_to_come() {
+    let (node, checkout) = lots_with_a_bad_row();
+    let parts = ["nothing was changed", "no title", "--accept-differences", "until its migration succeeds"];
+    let done = checkout.deploy(&node, "");
+    assert_eq!(done.stderr.matches("cannot read 1 of the rows").count(), 1, "{done:?}");
+    assert_stopped(done, &parts);
+}
+
+#[test]
 fn a_version_that_its_guard_has_undone_is_deployed_again_only_on_request() {
     let (node, checkout) = (Node::temporary(&[]), Checkout::new());
     checkout.deploy(&node, "").ok();
@@ -77,8 +86,8 @@ fn a_return_to_an_older_version_is_pointed_out() {
     }
 }
 
-#[test]
-fn a_failure_after_an_upgrade_says_that_the_new_version_runs() {
+/// A running machine, and a file with its next version, whose migration refuses one of the rows.
+fn lots_with_a_bad_row() -> (Node, Checkout) {
     let (node, checkout) =
         (Node::temporary(&[]).with_machine("m", &component("plain-lots")), Checkout::new());
     let lot = r#"{"title":"","seller":"","code":"x1","price":"1","ends":"2027-01-01T00:00:00Z","open":true}"#;
@@ -88,6 +97,12 @@ fn a_failure_after_an_upgrade_says_that_the_new_version_runs() {
         "statehouse.toml",
         &format!("machines.m = {{ module = {:?}, guard = false }}", component("later-lots")),
     );
+    (node, checkout)
+}
+
+#[test]
+fn a_failure_after_an_upgrade_says_that_the_new_version_runs() {
+    let (node, checkout) = lots_with_a_bad_row();
     let done = checkout.deploy(&node, "--no-rehearsal --accept-data-loss --json");
     assert!(done.text().contains("\"done\":true"), "{done:?}");
     assert_stopped(done, &["m runs the new version. The deployment stopped in step 1 of 1", "no title"]);
