@@ -149,7 +149,7 @@ impl CallCommand {
         let Some(name) = self.as_user.clone() else { return global.client() };
         let (anonymous, claims) = (global.anonymous()?, self.claims.clone().unwrap_or_default());
         if !self.watch {
-            let token = dev::token_for(&anonymous, &name, &claims).await?;
+            let token = dev::token_for(&anonymous, &name, &claims).await?.token;
             return Ok(anonymous.with_token(&token)?);
         }
         // A stream outlasts its token.
@@ -157,7 +157,9 @@ impl CallCommand {
             let (anonymous, name, claims) = (anonymous.clone(), name.clone(), claims.clone());
             let convert =
                 |why: anyhow::Error| why.downcast().unwrap_or_else(|why| Error::Invalid(format!("{why:#}")));
-            async move { dev::token_for(&anonymous, &name, &claims).await.map_err(convert) }
+            async move {
+                dev::token_for(&anonymous, &name, &claims).await.map(|issued| issued.token).map_err(convert)
+            }
         }))
     }
 

@@ -13,6 +13,7 @@ use crate::api::Server;
 use crate::client::Client;
 use crate::config::{CLIENT_ADDRESS, ConfigFile, ETCD_MACHINE, EtcdListen, Listen};
 use crate::error::Error;
+use crate::proto::v1::Token;
 use crate::service;
 
 /// The machine that is created at the start.
@@ -101,13 +102,13 @@ impl Dev {
 }
 
 /// Gets a token of the user `dev:NAME` from the login for development.
-pub async fn token_for(client: &Client, name: &str, claims: &str) -> anyhow::Result<String> {
+pub async fn token_for(client: &Client, name: &str, claims: &str) -> anyhow::Result<Token> {
     let user = format!("dev:{}", name.strip_prefix("dev:").unwrap_or(name));
     match client.development_login(&user, claims).await {
-        Ok(issued) => Ok(issued.token),
+        Ok(issued) => Ok(issued),
         Err(Error::FailedPrecondition(_) | Error::Unauthenticated(_)) => anyhow::bail!(
-            "`--as` needs a node of `statehouse dev` or `module dev`: elsewhere, set STATEHOUSE_TOKEN to the \
-             user's token"
+            "`--as` and `login --dev` need a node of `statehouse dev` or `module dev`: elsewhere, set \
+             STATEHOUSE_TOKEN to the user's token"
         ),
         Err(other) => Err(other.into()),
     }

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::anonymous::Anonymous;
 use crate::access::ROOT;
 use crate::cli::input::password;
-use crate::cli::{Global, duration, output};
+use crate::cli::{Global, dev, duration, output};
 use crate::client::Client;
 use crate::error::Error;
 use crate::id::LogTime;
@@ -163,6 +163,7 @@ pub fn write_rescue_token(node: &Node, path: &Path) -> anyhow::Result<()> {
         commands send the token in STATEHOUSE_TOKEN.\n\n\
         Examples:\n  \
         export STATEHOUSE_TOKEN=$(statehouse login ann)\n  \
+        statehouse login ann --dev\n  \
         statehouse login ann --expires 8h < password.txt"
 )]
 pub struct Login {
@@ -172,10 +173,16 @@ pub struct Login {
     /// How long the token is valid
     #[arg(long, value_name = "TIME", default_value = "1d", value_parser = duration::ttl_ms)]
     expires: u64,
+    /// Log in without a password as the end user `dev:USER` of `statehouse dev` or `module dev`, for an hour
+    #[arg(long, conflicts_with = "expires")]
+    dev: bool,
 }
 
 impl Login {
     pub async fn run(self, global: &Global) -> anyhow::Result<()> {
+        if self.dev {
+            return print(global, &dev::token_for(&global.anonymous()?, &self.name, "").await?);
+        }
         let password = password::of_login(&self.name)?;
         let ttl = Duration::from_millis(self.expires);
         let token = global.anonymous()?.login(&self.name, &password, Some(ttl)).await?;

@@ -21,6 +21,9 @@ fn a_save_rebuilds_only_its_machine_and_the_file_is_read_again() {
     dev.run(&["call", "shop", "open", "ann", "a", "--as", "ann"]).ok();
     let deposit = ["call", "shop", "deposit", "ann", "5", "--as", "ann"];
     dev.run(&deposit).failed(1, &["deposit"]);
+    let token = dev.run(&["login", "ann", "--dev"]).ok().to_owned();
+    dev.run(&["call", "shop", "open", "bob", "b", "--token", &token]).ok();
+    dev.run(&["call", "shop", "deposit", "ann", "5", "--token", &token]).failed(1, &["dev:ann", "deposit"]);
 
     checkout.edit("\"email\"", "\"deposti\"");
     assert!(dev.next("failed")["message"].as_str().unwrap().contains("did you mean \"deposit\"?"));
