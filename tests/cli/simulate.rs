@@ -167,6 +167,20 @@ fn users_have_the_claims_and_roles_that_their_issuer_demands() {
 }
 
 #[test]
+fn the_users_of_a_script_have_only_the_rights_of_their_roles() {
+    let file = "[roles.member]\ngrants = { right = 'call', machine = 'm', functions = 'whoami' }\n\
+        [issuers.login]\nurl.env = 'UNSET'\naudience = 'a'\nroles = ['member']";
+    let visitors = Folder::of(&component("visitors"), file);
+    // Its lines end as on an old Mac.
+    let script = "1 call m whoami as login:ann\r2 call m crash as login:ann\r";
+    assert_has(
+        visitors.replay(script, "").ok(),
+        &["step 2 is refused: no role of login:ann may call `crash`"],
+    );
+    assert_eq!(visitors.replay(script, "--json").json()["replays"][0]["refused"].to_string(), "[2]");
+}
+
+#[test]
 fn parts_that_were_not_reached_are_no_success() {
     for (folder, gap) in [
         (
@@ -196,6 +210,10 @@ fn each_new_run_begins_with_the_setup() {
     assert_has(simulate("1 call m deposit account=\"ann\" amount=500 as ann").ok(), &["No problems"]);
     simulate("7 call m transfer source=\"a\" target=\"b\" amount=5 as ann")
         .failed(2, &["setup.txt: step 7 is refused"]);
+    let long = String::from_iter(
+        (1..=400).map(|step| format!("{step} call m deposit account=\"ann\" amount=5 as ann\n")),
+    );
+    assert_has(simulate(&long).ok(), &["No problems"]);
     simulate("1 call m rob as ann").failed(2, &["setup.txt: step 1: unknown function"]);
     simulate("").failed(2, &["setup.txt: it has no steps"]);
 }
@@ -263,6 +281,10 @@ fn mistakes_are_reported_with_their_line_and_remedy() {
         ("1 call m rob as ann", "step 1: unknown function `rob`"),
         ("1 call m balance account=a as ann", "NAME=JSON"),
         ("1 upgrade m", "--from"),
+        (
+            "1 call m deposit account=\"a\" amount=1 as ann\n2 call m balance account=\"$1/id\" as ann",
+            "no answer of `deposit` has the part",
+        ),
         ("# nothing\n", "checks nothing"),
     ] {
         bank.replay(script, "").failed(2, &[message]);

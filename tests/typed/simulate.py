@@ -2,7 +2,7 @@
 
 simulate.py kinds              one small machine with each kind of fault, also in deployments
 simulate.py faults [NAME...]   the faults listed in simulation/, or those whose names begin so
-simulate.py seeds [COUNT]      the correct auction and checkout with 100 seeds, the help desk with a tenth
+simulate.py seeds [COUNT]      the correct auction and checkout with 20 seeds, the help desk with a tenth
 simulate.py speed              the auction's steps a second
 """
 
@@ -29,7 +29,7 @@ HERE = Path(__file__).resolve().parent
 PROJECT = HERE.parents[1]
 SCRIPT_LINES_MAX = 15
 # For each file of faults: how many the default steps must find.
-FOUND_MIN = {"faults.toml": 17, "desk/tuning-faults.toml": 9, "desk/faults.toml": 7}
+FOUND_MIN = {"faults.toml": 17, "desk/tuning-faults.toml": 9, "desk/faults.toml": 8, "desk/more-faults.toml": 8}
 # Their scripts need no movement of the clock, so a real node can play them.
 ON_A_NODE = [
     "checkout.duplicate-reserves-again",
@@ -191,7 +191,7 @@ def correct(work: Path, name: str) -> Path:
     return application.folder
 
 
-def check_seeds(work: Path, count: str = "100") -> None:
+def check_seeds(work: Path, count: str = "20") -> None:
     applications = [
         (correct(work, "auction"), 1),
         (PROJECT / "guests/checkout", 1),

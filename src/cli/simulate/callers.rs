@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value, json};
 use statehouse_internal_server::oidc::SampleUser;
 
-use super::blueprint::Blueprint;
+use super::blueprint::{Blueprint, SimulatedMachine};
 use super::stand_ins::RESPOND;
 use crate::access::{Issuer, ROOT, RoleGrant};
 use crate::cli::Usage;
@@ -145,25 +145,39 @@ impl Blueprint {
         self.users.iter().find(|user| user.name == ROOT).map_or("", |user| &user.principal)
     }
 
+    /// Whether a cluster would pass a user's call to the machine.
+    pub fn permits(&self, user: usize, machine: usize, kind: FunctionKind, function: &str) -> bool {
+        let machine = self.machines[machine].name.as_str();
+        match &self.users[user].reach {
+            UserReach::Hook { machine: own, command } => own == machine && command == function,
+            UserReach::Everything | UserReach::Rest => true,
+            UserReach::Granted(grants) => {
+                !self.application.bindings.is_reserved(machine, function)
+                    && grants.iter().any(|it| it.is_on(machine) && allows_call(it, kind, function))
+            }
+        }
+    }
+
+    /// Whether a function is the command of a hook.
+    pub fn is_of_hook(&self, machine: &str, function: &str) -> bool {
+        let is_own = |reach: &UserReach| matches!(reach, UserReach::Hook { machine: own, command } if own == machine && command == function);
+        self.users.iter().any(|user| is_own(&user.reach))
+    }
+
     /// The positions of the users who call a function.
     pub fn callers(&self, machine: usize, kind: FunctionKind, function: &str) -> Vec<usize> {
-        let (is_stand_in, machine) = (self.is_stand_in(machine), &self.machines[machine]);
-        if machine.excludes(function) {
+        let SimulatedMachine { name, examples, .. } = &self.machines[machine];
+        if self.machines[machine].excludes(function) {
             return Vec::new();
         }
-        let allows = |grant: &RoleGrant| grant.is_on(&machine.name) && allows_call(grant, kind, function);
         let mut callers = Vec::new();
         for (position, user) in self.users.iter().enumerate() {
             let may_call = match &user.reach {
-                _ if is_stand_in => user.name == ROOT && function != RESPOND,
-                UserReach::Hook { machine: name, command } => {
-                    *name == machine.name
-                        && command == function
-                        && machine.examples.iter().any(|(it, _)| it.name == function)
-                }
-                _ if self.application.bindings.is_reserved(&machine.name, function) => false,
-                UserReach::Everything => true,
-                UserReach::Granted(grants) => grants.iter().any(allows),
+                _ if self.is_stand_in(machine) => user.name == ROOT && function != RESPOND,
+                _ if !self.permits(position, machine, kind, function) => false,
+                UserReach::Hook { .. } => examples.iter().any(|(it, _)| it.name == function),
+                _ if self.application.bindings.is_reserved(name, function) => false,
+                UserReach::Everything | UserReach::Granted(_) => true,
                 UserReach::Rest => callers.is_empty(),
             };
             callers.extend(may_call.then_some(position));

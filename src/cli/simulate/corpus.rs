@@ -18,7 +18,7 @@ use super::world::{SimulatedWorld, Story};
 use crate::interface::{DefinitionKind, Type};
 use crate::trial::check::Rng;
 
-/// A longer script is not kept: each continuation plays it again.
+/// A script with more steps beyond the set-up is not kept: each continuation plays it again.
 const SCRIPT_STEPS_MAX: usize = 60;
 /// Refusals may quote their arguments, and so seem to be of ever new kinds.
 const REFUSALS_MAX: usize = 6;
@@ -35,6 +35,7 @@ struct Milestone {
 
 #[derive(Default)]
 pub struct Corpus {
+    setup_steps: usize,
     milestones: BTreeMap<String, Milestone>,
     /// How often each kind of change was generated.
     counts: BTreeMap<String, usize>,
@@ -45,6 +46,10 @@ pub struct Corpus {
 }
 
 impl Corpus {
+    pub fn new(setup_steps: usize) -> Corpus {
+        Corpus { setup_steps, ..Corpus::default() }
+    }
+
     pub fn begin_run(&mut self) {
         self.kinds.clear();
     }
@@ -96,7 +101,7 @@ impl Corpus {
             }
         }
         let labels = essential_labels(story, callers);
-        if labels.is_empty() || labels.len() > SCRIPT_STEPS_MAX {
+        if labels.is_empty() || labels.len() > self.setup_steps + SCRIPT_STEPS_MAX {
             return;
         }
         for name in names {

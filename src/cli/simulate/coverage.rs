@@ -94,6 +94,9 @@ impl CallCoverage {
                 None if *function == UNTYPED => {
                     format!("{machine} has no interface, from which calls are generated")
                 }
+                None if blueprint.is_of_hook(machine, function) => {
+                    format!("`{machine} {function}` never ran; its hook sends only the events in `examples`")
+                }
                 None => format!("`{machine} {function}` never ran"),
             });
         }

@@ -53,8 +53,9 @@ pub struct Experience<'a> {
 }
 
 impl Experience<'_> {
-    pub fn new(blueprint: &Blueprint, seed: u64) -> Experience<'_> {
-        let (callers, corpus, prerequisites) = Default::default();
+    pub fn new(blueprint: &Blueprint, setup_steps: usize, seed: u64) -> Experience<'_> {
+        let (callers, prerequisites) = Default::default();
+        let corpus = Corpus::new(setup_steps);
         Experience { arguments: ArgumentChooser::new(blueprint, seed), callers, corpus, prerequisites }
     }
 }

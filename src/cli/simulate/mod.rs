@@ -62,7 +62,8 @@ pub struct Simulate {
     /// Decides all choices: the same seed gives the same output
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
-    /// The least number of calls, deliveries and movements of the clock
+    /// The least number of calls, deliveries and movements of the clock; up to six times as many while they
+    /// reach new situations
     #[arg(long, value_name = "N", default_value_t = 5_000, value_parser = value_parser!(u32).range(1..))]
     steps: u32,
     /// Begin with an earlier version, and upgrade in the middle: its folder, or a single machine's component
@@ -98,7 +99,11 @@ impl Simulate {
         let mut lines = vec![String::new()];
         let mut saved = Ok(());
         if let Some(story) = &story {
-            let script = script::lines(blueprint, story).join("\n") + "\n";
+            let script = match story.steps.is_empty() {
+                // An empty script would be refused after the mend.
+                true => "1 wait 1ms  # the fault comes before the first step\n".into(),
+                false => script::lines(blueprint, story).join("\n") + "\n",
+            };
             let name = format!("{:.8}.txt", Digest::of(script.as_bytes()).to_string());
             let file = self.directory.join(FINDINGS).join(name);
             saved = atomic_file::replace(&file, script.as_bytes())
@@ -145,8 +150,7 @@ impl Simulate {
                     format!("{name} is inconclusive: the application never became idle for its invariants")
                 }
             });
-            let steps = story.steps.iter().zip(&story.comments);
-            let refused = steps.filter(|(_, comment)| story.has_passed() && comment.starts_with("refused"));
+            let refused = story.refusals().filter(|_| story.has_passed());
             texts.extend(refused.map(|(step, why)| {
                 format!("  step {} is {:.200}", step.label, output::printable(why.as_bytes()))
             }));
@@ -174,6 +178,7 @@ fn story_json(blueprint: &Blueprint, story: &Story, file: &Path) -> Value {
         "file": file.display().to_string(),
         "passed": story.has_passed(),
         "script": script::lines(blueprint, story),
+        "refused": Vec::from_iter(story.refusals().map(|(step, _)| step.label)),
         "skipped": story.skipped,
         "title": story.finding.as_ref().map(|finding| &finding.title),
         "details": story.finding.as_ref().map(|finding| &finding.details),

@@ -12,6 +12,7 @@ use super::blueprint::{Blueprint, split_machine};
 use super::world::Story;
 use crate::cli::application::unknown;
 use crate::cli::{Usage, duration, output};
+use crate::interface::{DefinitionKind, Type};
 use crate::toolchain::terminal::text;
 
 /// The highest number of a step, and the longest wait: 3,650 days, as for a timer.
@@ -134,6 +135,29 @@ pub fn reference(value: &Value) -> Option<(usize, &str)> {
     Some((label.parse().ok()?, pointer))
 }
 
+/// Whether a value of a type can have a part with this JSON pointer.
+pub fn can_have(ty: &Type, pointer: &str) -> bool {
+    let Some(path) = pointer.strip_prefix('/') else { return true };
+    let (name, rest) = path.split_at(path.find('/').unwrap_or(path.len()));
+    let position = name.parse::<usize>().ok();
+    let part = match ty {
+        Type::Option(inner) => return can_have(inner, pointer),
+        Type::List(item) => position.map(|_| &**item),
+        Type::Tuple(types) => position.and_then(|at| types.get(at)),
+        Type::Map(..) | Type::Result(..) => return true,
+        Type::Named(definition) => match &definition.kind {
+            DefinitionKind::Record(fields) => fields.iter().find(|it| it.name == name).map(|it| &it.ty),
+            DefinitionKind::Variant(cases) => {
+                cases.iter().find(|it| it.name == name).and_then(|it| it.ty.as_ref())
+            }
+            DefinitionKind::Flags(_) => return position.is_some(),
+            DefinitionKind::Enum(_) => None,
+        },
+        _ => None,
+    };
+    part.is_some_and(|part| can_have(part, rest))
+}
+
 /// A value as an argument, in which no string is a reference.
 pub fn literal(value: &Value) -> Value {
     let mut value = value.clone();
@@ -192,7 +216,9 @@ fn describe(blueprint: &Blueprint, action: &StepAction) -> String {
 
 pub fn read(blueprint: &Blueprint, file: &Path) -> anyhow::Result<Vec<ScriptStep>> {
     let (mut steps, mut labels) = (Vec::new(), BTreeSet::from([0]));
-    for (number, line) in text::file(file)?.lines().map(str::trim).enumerate() {
+    for (number, line) in
+        text::file(file)?.replace("\r\n", "\n").split(['\n', '\r']).map(str::trim).enumerate()
+    {
         if !line.is_empty() && !line.starts_with('#') {
             let step = parse_step(blueprint, line, &mut labels);
             steps.push(step.map_err(|why| Usage(format!("{}:{}: {why}", file.display(), number + 1)))?);

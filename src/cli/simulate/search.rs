@@ -24,7 +24,7 @@ const LONG_RUN_STEPS: usize = 400;
 const NEW_PERCENT: usize = 40;
 /// A search goes on while the last half of its steps has reached a new milestone, up to this many times its
 /// steps. So a larger application gets a longer search.
-const EXTENSION_MAX: usize = 3;
+const EXTENSION_MAX: usize = 6;
 
 /// Takes at least `steps` steps, unless a run fails. Returns that run.
 pub fn run(blueprint: &Blueprint, seed: u64, steps: usize) -> Result<(CallCoverage, Option<Story>)> {
@@ -34,7 +34,8 @@ pub fn run(blueprint: &Blueprint, seed: u64, steps: usize) -> Result<(CallCovera
     if setup.finding.is_some() {
         return Ok((coverage, Some(setup)));
     }
-    let mut experience = Experience::new(blueprint, random.number());
+    coverage.steps = 0;
+    let mut experience = Experience::new(blueprint, setup.steps.len(), random.number());
     let (mut new_runs, mut continuations, mut new_steps, mut goal) = (0usize, 0, 0, steps);
     while coverage.steps < goal {
         let continues = 100 * new_steps > NEW_PERCENT * coverage.steps;

@@ -13,7 +13,7 @@ use super::coverage::CallCoverage;
 use super::deliveries::WaitingEntry;
 use super::script::{self, EntryName, ScriptCall, ScriptStep, StepAction};
 use crate::cli::output;
-use crate::interface::FunctionKind;
+use crate::interface::{Function, FunctionKind};
 use crate::machine::apply::Note;
 use crate::machine::batch::Operation;
 use crate::machine::call::LogLevel;
@@ -55,6 +55,11 @@ pub struct Story {
 impl Story {
     pub fn has_passed(&self) -> bool {
         self.finding.is_none() && !self.is_unchecked
+    }
+
+    /// The steps that were refused, each with its comment.
+    pub fn refusals(&self) -> impl Iterator<Item = (&ScriptStep, &String)> {
+        self.steps.iter().zip(&self.comments).filter(|(_, comment)| comment.starts_with("refused"))
     }
 
     /// Replaces the references in an argument. `None` if an answer lacks one.
@@ -240,6 +245,9 @@ impl<'a> SimulatedWorld<'a> {
     fn call(&mut self, call: &ScriptCall) -> Result<Option<String>> {
         let (machine, name) = (call.machine, call.function.as_str());
         let Some(arguments) = self.story.resolve(&Value::from_iter(call.arguments.clone())) else {
+            if let Some(why) = self.impossible_reference(call) {
+                self.story.misfit.get_or_insert((self.label, why));
+            }
             return Ok(None);
         };
         let interface = self.machines[machine]
@@ -256,6 +264,10 @@ impl<'a> SimulatedWorld<'a> {
         }
         let user = self.blueprint.users[call.user].principal.as_str();
         let outcome = match encoded {
+            Ok((kind, _)) if !self.blueprint.permits(call.user, machine, kind, name) => {
+                let user = &self.blueprint.users[call.user].name;
+                return Ok(Some(format!("refused: no role of {user} may call `{name}`")));
+            }
             Ok((FunctionKind::Query, request)) => self.query(machine, user, name, &request)?,
             Ok((FunctionKind::Command, request)) => {
                 let outcome = self.command(machine, user, name, request)?;
@@ -276,6 +288,23 @@ impl<'a> SimulatedWorld<'a> {
             Outcome::Host(_) => {}
         }
         Ok(Some(outcome_text(&outcome)))
+    }
+
+    /// Describes a reference to a part that no answer of its step's function can have.
+    fn impossible_reference(&self, call: &ScriptCall) -> Option<String> {
+        let mut found = None;
+        script::visit_leaves(&mut Value::from_iter(call.arguments.clone()), &mut |leaf| {
+            if let Some((label, pointer)) = script::reference(leaf)
+                && let Some(step) = self.story.steps.iter().find(|step| step.label == label)
+                && let StepAction::Call(ScriptCall { machine, function, .. }) = &step.action
+                && let Some(interface) = self.machines[*machine].module.interface()
+                && let Ok((_, Function { answer, .. })) = interface.function(function)
+                && !answer.as_ref().is_some_and(|ty| script::can_have(ty, pointer))
+            {
+                found = Some(format!("no answer of `{function}` has the part {leaf}"));
+            }
+        });
+        found
     }
 
     pub fn command(
