@@ -108,6 +108,10 @@ step("the tests pass, and the simulation finds the planted fault", async () => {
   const found = await second.run("statehouse simulate", 1);
   assert.match(found, /post 1 shows 2 likes instead of 1/);
   assert.equal(found.match(/^ +\d+ call /gm).length, 3, found);
+  // A range without an end goes on into the likes of the next user.
+  const range = "[...likes.keys({ start: [id, user], limit: 1 })].length > 0 ? id";
+  fs.writeFileSync(machine, replaced(source, "likes.has([id, user]) ? id", range));
+  assert.match(await second.run("statehouse simulate", 1), /sees somebody else's like/);
   fs.writeFileSync(machine, source);
 });
 

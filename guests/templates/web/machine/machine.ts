@@ -49,10 +49,15 @@ export const audit = query({ returns: t.list(t.string) }, () =>
   }),
 );
 
-/** Finds leaks between users. It asks as somebody who has done nothing, and so must see nothing. */
-export const auditPrivacy = query({ returns: t.list(t.string) }, (_, context) =>
-  liked.run({}, { ...context, user: "nobody" }).map((id) => `a stranger sees a like of post ${id}`),
-);
+/** Finds leaks between users. It asks as the users with the newest posts' likes, and as a stranger. */
+export const auditPrivacy = query({ returns: t.list(t.string) }, (_, context) => {
+  const users = Array.from(likes.keys({ reverse: true, limit: 10 }), ([, user]) => user);
+  return [...new Set([...users, "a stranger"])].flatMap((user) =>
+    liked
+      .run({}, { ...context, user })
+      .flatMap((id) => (likes.has([id, user]) ? [] : `${user} sees somebody else's like of post ${id}`)),
+  );
+});
 
 function caller({ user, claims }: Context) {
   if (user === undefined) throw refusal("Sign in first.");
