@@ -168,6 +168,16 @@ def broken_links(book: Path, pages: list[str]) -> list[str]:
     return broken
 
 
+def linked_from_root(page: str, text: str) -> str:
+    def replace(found: re.Match[str]) -> str:
+        if not found[1] or is_external(found[1]):
+            return found[0]
+        target, mark, anchor = found[1].partition("#")
+        return (resolve(page, target) if target else page) + mark + anchor
+
+    return LINK.sub(replace, text)
+
+
 def finish(source: Path, book: Path) -> None:
     index, pages = INTRODUCTION, []
     for line in (source / "SUMMARY.md").read_text().splitlines():
@@ -182,7 +192,8 @@ def finish(source: Path, book: Path) -> None:
     for page, text in texts.items():
         write(book / page, text)
     write(book / "llms.txt", index)
-    write(book / "llms-full.txt", "\n".join(f"<!-- {page} -->\n\n{text}" for page, text in texts.items()))
+    parts = (f"<!-- {page} -->\n\n{linked_from_root(page, text)}" for page, text in texts.items())
+    write(book / "llms-full.txt", "\n".join(parts))
 
 
 if __name__ == "__main__":
