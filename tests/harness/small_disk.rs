@@ -58,6 +58,10 @@ impl SmallDisk {
     /// Mounts a full disk of 1 GiB with a copy of the directory's files. No setting can stand in for that,
     /// because a disk with a free quarter never counts as full.
     pub fn mount_full(at: &Path) -> SmallDisk {
+        // On a large disk, a busy node's reserve has grown so much that its release would end the shortage.
+        if let Ok(reserve) = fs::File::options().write(true).open(at.join("reserve")) {
+            reserve.set_len(reserve.metadata().unwrap().len().min(128 << 20)).unwrap();
+        }
         let disk = SmallDisk::mount_over(at, "1g");
         occupy(&at.join("other"), 200 << 20);
         disk
