@@ -160,8 +160,10 @@ impl Blueprint {
 
     /// Whether a function is the command of a hook.
     pub fn is_of_hook(&self, machine: &str, function: &str) -> bool {
-        let is_own = |reach: &UserReach| matches!(reach, UserReach::Hook { machine: own, command } if own == machine && command == function);
-        self.users.iter().any(|user| is_own(&user.reach))
+        self.users.iter().any(|user| match &user.reach {
+            UserReach::Hook { machine: own, command } => own == machine && command == function,
+            _ => false,
+        })
     }
 
     /// The positions of the users who call a function.
