@@ -29,7 +29,12 @@ HERE = Path(__file__).resolve().parent
 PROJECT = HERE.parents[1]
 SCRIPT_LINES_MAX = 15
 # For each file of faults: how many the default steps must find.
-FOUND_MIN = {"faults.toml": 17, "desk/tuning-faults.toml": 9, "desk/faults.toml": 8, "desk/more-faults.toml": 8}
+FOUND_MIN = {
+    "faults.toml": 17,
+    "desk/tuning-faults.toml": 9,
+    "desk/faults.toml": 8,
+    "desk/more-faults.toml": 8,
+}
 # Their scripts need no movement of the clock, so a real node can play them.
 ON_A_NODE = [
     "checkout.duplicate-reserves-again",
