@@ -23,7 +23,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
 
-from cluster import STATEHOUSE, TIMEOUT_S, cluster, run, wait_for
+from cluster import STATEHOUSE, TIMEOUT_S, Node, cluster, run, wait_for
 
 HERE = Path(__file__).resolve().parent
 PROJECT = HERE.parents[1]
@@ -150,14 +150,17 @@ def count_found(work: Path, file: str, prefixes: tuple[str, ...]) -> int:
 def play_on_a_node(folder: Path, application: Path, script: list[str]) -> Any:
     """Plays a script of the checkout that has one order, and returns the violations."""
     steps = [shlex.split(line, comments=True)[1:] for line in script]
-    payments = []
+    payments, unexpected = [], []
     # A node reports a redirect as `unknown`.
     outcomes = [step[-1] for step in steps if step[0] == "settle" and "payments" in step]
     statuses = [{"refused": 400, "unknown": 303}.get(outcome, 200) for outcome in outcomes]
 
     class Service(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
-            body, status = self.rfile.read(int(self.headers["content-length"])), statuses.pop(0)
+            body = self.rfile.read(int(self.headers["content-length"]))
+            if not statuses:
+                unexpected.append(body)
+            status = statuses.pop(0) if statuses else HTTPStatus.BAD_REQUEST
             if status != HTTPStatus.BAD_REQUEST:
                 payments.append(json.loads(body))
             self.send_response_only(status)
@@ -181,13 +184,24 @@ def play_on_a_node(folder: Path, application: Path, script: list[str]) -> Any:
             if verb == "call":
                 node.run("call", *words[:-2])
                 continue
+            if "stock" in words and words[-1] == "unknown":
+                drop_first_message(node)
             node.run("outbox", "resume", "checkout")
             wait_for(
                 "an idle outbox", lambda: sent.isdisjoint(node.run("outbox", "list", "checkout").split())
             )
         service.shutdown()
+        assert not unexpected, f"the script lacks these webhooks: {unexpected}"
         reservations = node.run("call", "stock", "reservations")
         return json.loads(node.run("call", "checkout", "audit", json.dumps(payments), reservations))
+
+
+def drop_first_message(node: Node) -> None:
+    """The sender of a dropped message gets the outcome `unknown`."""
+    entries = json.loads(node.run("--json", "outbox", "list", "checkout"))["entries"]
+    messages = [entry["id"] for entry in entries if entry["kind"] == "message"]
+    assert messages, "the node has delivered the message that the script loses"
+    node.run("outbox", "drop", "checkout", min(messages))
 
 
 def correct(work: Path, name: str) -> Path:
