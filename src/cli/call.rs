@@ -149,7 +149,7 @@ impl CallCommand {
         let Some(name) = self.as_user.clone() else { return global.client() };
         let (anonymous, claims) = (global.anonymous()?, self.claims.clone().unwrap_or_default());
         if !self.watch {
-            let token = dev::token_for(&anonymous, &name, &claims).await?.token;
+            let token = dev::token_for(&anonymous, "--as", &name, &claims).await?.token;
             return Ok(anonymous.with_token(&token)?);
         }
         // A stream outlasts its token.
@@ -158,7 +158,10 @@ impl CallCommand {
             let convert =
                 |why: anyhow::Error| why.downcast().unwrap_or_else(|why| Error::Invalid(format!("{why:#}")));
             async move {
-                dev::token_for(&anonymous, &name, &claims).await.map(|issued| issued.token).map_err(convert)
+                dev::token_for(&anonymous, "--as", &name, &claims)
+                    .await
+                    .map(|issued| issued.token)
+                    .map_err(convert)
             }
         }))
     }

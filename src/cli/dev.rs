@@ -101,14 +101,14 @@ impl Dev {
     }
 }
 
-/// Gets a token of the user `dev:NAME` from the login for development.
-pub async fn token_for(client: &Client, name: &str, claims: &str) -> anyhow::Result<Token> {
+/// Gets a token of the user `dev:NAME` from the login for development. A refusal names `option`.
+pub async fn token_for(client: &Client, option: &str, name: &str, claims: &str) -> anyhow::Result<Token> {
     let user = format!("dev:{}", name.strip_prefix("dev:").unwrap_or(name));
     match client.development_login(&user, claims).await {
         Ok(issued) => Ok(issued),
         Err(Error::FailedPrecondition(_) | Error::Unauthenticated(_)) => anyhow::bail!(
-            "`--as` and `login --dev` need a node of `statehouse dev` or `module dev`: elsewhere, set \
-             STATEHOUSE_TOKEN to the user's token"
+            "`{option}` needs a node of `statehouse dev` or `module dev`: elsewhere, set STATEHOUSE_TOKEN to \
+             the user's token"
         ),
         Err(other) => Err(other.into()),
     }

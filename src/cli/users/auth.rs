@@ -181,7 +181,7 @@ pub struct Login {
 impl Login {
     pub async fn run(self, global: &Global) -> anyhow::Result<()> {
         if self.dev {
-            return print(global, &dev::token_for(&global.anonymous()?, &self.name, "").await?);
+            return print(global, &dev::token_for(&global.anonymous()?, "--dev", &self.name, "").await?);
         }
         let password = password::of_login(&self.name)?;
         let ttl = Duration::from_millis(self.expires);

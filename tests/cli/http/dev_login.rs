@@ -96,6 +96,7 @@ fn a_login_outlasts_a_restart_and_means_nothing_to_serve() {
     refused(&send(&node.http, DISCOVERY, &[], ""), 404, "statehouse dev");
     get(&node, "whoami", &[&bearer(access)]).problem(401, "UNAUTHENTICATED", &[]);
     node.run(["call", "bank", "whoami", "--as", "bob"]).failed(1, &["`--as` needs"]);
+    node.run(["login", "bob", "--dev"]).failed(1, &["`--dev` needs"]);
 }
 
 #[test]
