@@ -1,5 +1,5 @@
 apiVersion: v2
 name: statehouse
 description: A Raft cluster that runs WebAssembly state machines
-version: 0.6.0
-appVersion: 0.6.0
+version: 0.7.0
+appVersion: 0.7.0

@@ -25,7 +25,7 @@ use crate::limit::{Limit, Permit};
 use crate::memory::{self, Share};
 
 /// The version of wasmtime that `Cargo.toml` pins. A test compares the two.
-pub const WASMTIME_VERSION: &str = "48.0.11";
+pub const WASMTIME_VERSION: &str = "48.0.12";
 
 /// Stack of one call into a guest, in bytes. The calling thread needs about as much again for the host: 2 MiB
 /// in total, which is Rust's default.
