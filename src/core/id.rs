@@ -215,8 +215,11 @@ impl ClusterVersion {
     /// From this one on, a cluster can be the standby of another.
     #[doc(hidden)]
     pub const STANDBYS: ClusterVersion = ClusterVersion(11);
+    /// From this one on, every node obeys the fence that a promotion writes into a backup location.
+    #[doc(hidden)]
+    pub const FENCES: ClusterVersion = ClusterVersion(12);
     /// The newest one that this build supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::CHECKED_COPIES;
+    pub const NEWEST: ClusterVersion = ClusterVersion(12);
 
     /// The remedy in each refusal of a feature that needs a higher version.
     #[doc(hidden)]

@@ -40,10 +40,10 @@ use crate::id::{ClusterVersion, NodeId};
 /// 4: the same, in a cluster whose version was raised: its logs have entries that earlier releases would
 /// apply wrongly. A directory gets format 4 when its node learns of the version; until then, those releases
 /// open it. 5: likewise, from cluster version 7 on. 6: from version 8 on. 7: from version 9 on.
-/// 8: from version 10 on. 9: from version 11 on.
+/// 8: from version 10 on. 9: from version 11 on. 10: from version 12 on.
 const FORMAT: u32 = 3;
 /// The newest format that this version reads.
-const FORMAT_MAX: u32 = 9;
+const FORMAT_MAX: u32 = 10;
 /// The oldest format that this version reads. Opening such a directory raises it to [`FORMAT`].
 const FORMAT_MIN: u32 = 2;
 
@@ -159,7 +159,9 @@ impl FormatUpgrade {
 
 /// The format of the directories of a cluster whose version was raised.
 fn format_of(version: ClusterVersion) -> u32 {
-    if version >= ClusterVersion::CHECKED_COPIES {
+    if version >= ClusterVersion::FENCES {
+        10
+    } else if version >= ClusterVersion::CHECKED_COPIES {
         9
     } else if version >= ClusterVersion::AGREED_TIME {
         8
@@ -791,6 +793,7 @@ mod tests {
             (ClusterVersion::OWNERS, 5),
             (ClusterVersion::MESSAGES, 6),
             (ClusterVersion::AGREED_TIME, 8),
+            (ClusterVersion::CHECKED_COPIES, 9),
             (ClusterVersion::NEWEST, FORMAT_MAX),
         ];
         for (version, format) in formats {

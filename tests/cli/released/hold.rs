@@ -48,12 +48,12 @@ fn the_version_is_held_until_the_upgrade_is_finalized() {
     share().failed(1, &["cluster version 11", "has 10", "`statehouse cluster finalize`"]);
     assert_eq!(format_of(data.path()), 8);
 
-    assert_has(node.run(["cluster", "finalize"]).ok(), &["from 10 to 11"]);
-    assert_eq!(format_of(data.path()), 9);
-    assert_eq!((&status(&node)["cluster_version"], &status(&node)["hold"]), (&11.into(), &Value::Null));
+    assert_has(node.run(["cluster", "finalize"]).ok(), &["from 10 to 12"]);
+    assert_eq!(format_of(data.path()), 10);
+    assert_eq!((&status(&node)["cluster_version"], &status(&node)["hold"]), (&12.into(), &Value::Null));
     assert!(!node.run(["doctor"]).ok().contains("finalize"));
     share().ok();
-    assert_has(node.run(["cluster", "finalize"]).ok(), &["has version 11"]);
+    assert_has(node.run(["cluster", "finalize"]).ok(), &["has version 12"]);
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn the_hold_counts_the_runs_since_the_former_release_has_last_run() {
     assert!((THREE_DAYS_MS / 4..=THREE_DAYS_MS / 3).contains(&left_ms(&node)));
     node.stop();
     let node = Node::serve(data.path(), &[]);
-    SOON.until("the version rises", || status(&node)["cluster_version"] == 11);
+    SOON.until("the version rises", || status(&node)["cluster_version"] == 12);
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn each_node_can_hold_the_version_and_one_that_is_away_prevents_its_rise() {
     assert!(left_ms(&node) > THREE_DAYS_MS / 2);
     third.stop();
     let _third = start_nodes_with(data.path(), [2], &["--hold-version", "0s"]);
-    SOON.until("the version rises", || status(&node)["cluster_version"] == 11);
+    SOON.until("the version rises", || status(&node)["cluster_version"] == 12);
 }
 
 #[test]
