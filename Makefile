@@ -95,7 +95,7 @@ build-tests: prepare
 PROJECT_SUITES := $(addprefix test-projects-,rust go python js ts c zig)
 SUITES := check-libraries lint doc manual check-macos test $(PROJECT_SUITES) $(RELEASES:%=test-upgrade-%) $(addprefix test-,auction \
 	system typed sqlite rust go python javascript other-guests programs compilers packages s3 standby way-back disks console deploy libraries bindings peers \
-	applications guides capacity java public web simulation clients kubernetes races interpreter crate install package)
+	closed applications guides capacity java public web simulation clients kubernetes races interpreter crate install package)
 
 .PHONY: test-all
 test-all: ## run every check and suite, and list their results (as root; hours; SUITES='test-s3 test-go' selects)
@@ -311,6 +311,12 @@ test-capacity: prepare ## keep a machine busy until doctor warns of it
 test-auction: prepare ## drive examples/auction and the React hooks in headless Chromium
 	$(TESTED_BUILD)
 	$(WITH_TESTED) tests/auction/run $(TESTED)
+
+.PHONY: test-closed
+test-closed: build-last-release ## follow the manual's first cluster on a network with a stranger, and close one of the last release (as root)
+	bash -ec '. deploy/tools.sh; need iproute2'
+	$(TESTED_BUILD)
+	tests/closed/run $(TESTED) "$(TOOLS)/released/$(LAST_RELEASE)"
 
 .PHONY: test-deploy
 test-deploy: ## check the alerts, the dashboard, the systemd unit and the Helm chart, without a build

@@ -36,6 +36,8 @@ class Node:
     def __init__(self, program: str, folder: Path) -> None:
         self.program = program
         self.folder = folder
+        # Releases before `init` fail here, and found their cluster by --bootstrap.
+        subprocess.run([program, "init", "--data-dir", folder / "data"], capture_output=True, check=False)
 
     def start(self) -> None:
         ports = [word for flag in ["--client", "--peer", "--http"] for word in [flag, "127.0.0.1:0"]]

@@ -59,6 +59,11 @@ class Servers(ExitStack):
         return server, json.loads(ready)
 
     def node(self, program: Path, *options: object, variables: Mapping[str, str] | None = None) -> Node:
+        if "--bootstrap" in options:
+            data = options[options.index("--data-dir") + 1]
+            # Releases before `init` fail here, and found their cluster by --bootstrap.
+            init = [str(program), "init", "--data-dir", str(data)]
+            subprocess.run(init, cwd=self.folder, capture_output=True, check=False)
         serve = [program, "serve", "--json", "--log", "error", *PORTS, *options]
         process, line = self.start(*serve, variables=variables)
         return Node(program, process, line["ready"]["client"], line["ready"]["http"])

@@ -115,7 +115,9 @@ equal() {
 }
 
 title 'Three nodes: the first starts a cluster, the others join it'
-start a --bootstrap
+echo '$ statehouse init --data-dir a'
+(cd "$place" && "$binary" init --data-dir a --json >/dev/null)
+start a ''
 start b "--join ${client[a]}"
 start c "--join ${client[a]}"
 use a b c

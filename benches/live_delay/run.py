@@ -46,6 +46,8 @@ def main(folder: Path, program: str) -> None:
     synced.write_bytes(bytes(8))
     subprocess.check_call(["cc", "-O2", "-Wall", "-Werror", "-shared", "-fPIC", "-o", library, HERE / "synced.c"])
     ports = [word for flag in ["--client", "--peer", "--http"] for word in [flag, "127.0.0.1:0"]]
+    # Releases before `init` fail here, and found their cluster by --bootstrap.
+    subprocess.run([program, "init", "--data-dir", f"{folder}/data"], capture_output=True, check=False)
     serve = [program, "serve", "--json", "--log", "error", "--bootstrap", "--data-dir", f"{folder}/data", *ports]
     variables = {**os.environ, "LD_PRELOAD": str(library), "SYNCED_FILE": str(synced)}
     with subprocess.Popen(serve, stdout=subprocess.PIPE, env=variables) as node:

@@ -1,5 +1,5 @@
 //! Runs nodes as separate processes, for benches that load them over the network. If `STATEHOUSE_TLS` is set,
-//! the nodes and their clients use TLS; with `STATEHOUSE_USERS`, clients log in.
+//! the cluster is closed, with TLS and users; with `STATEHOUSE_USERS`, it has only users.
 //!
 //! Also has what these benches share: their arguments, their commands and their reports.
 #![allow(dead_code, reason = "each bench uses a part of it")]
@@ -33,7 +33,7 @@ pub struct Node {
     pub tls: TlsFiles,
 }
 
-/// Whether nodes and clients use TLS.
+/// Whether the cluster is closed: it has TLS and users.
 fn is_secure() -> bool {
     std::env::var_os("STATEHOUSE_TLS").is_some()
 }
@@ -41,6 +41,15 @@ fn is_secure() -> bool {
 /// Whether the nodes check requests by users and roles.
 fn has_users() -> bool {
     std::env::var_os("STATEHOUSE_USERS").is_some()
+}
+
+fn found(data_dir: &Path) {
+    // Fails for a node that restarts, and for releases before `init`, which found their cluster by
+    // --bootstrap.
+    harness::process::finish(program().args(["init", "--data-dir"]).arg(data_dir));
+    if is_secure() {
+        harness::process::finish(program().args(["cluster", "close", "--data-dir"]).arg(data_dir)).ok();
+    }
 }
 
 /// The password of the first user.
@@ -51,12 +60,15 @@ impl Node {
     pub fn start(data_dir: &Path) -> Node {
         let mut command = program();
         match is_secure() {
-            true => command.args(["serve", "--bootstrap", "--auto-tls", "--peer", "127.0.0.1:0"]),
+            true => {
+                found(data_dir);
+                command.args(["serve", "--peer", "127.0.0.1:0"])
+            }
             false => command.arg("dev"),
         };
         command.args(["--json", "--client", "127.0.0.1:0", "--http", "127.0.0.1:0", "--data-dir"]);
         let mut node = Node::spawn(command.arg(data_dir), data_dir);
-        if has_users() {
+        if has_users() && !is_secure() {
             node.with_password("auth enable");
             node.token = Some(node.with_password("login root"));
         }
@@ -75,7 +87,6 @@ impl Node {
     fn with_password(&self, command: &str) -> String {
         let mut program = program();
         program.args(["--endpoints", self.address()]).args(command.split(' '));
-        program.args(self.tls.authorities.iter().flat_map(|ca| ["--ca".as_ref(), ca.as_os_str()]));
         let piped = program.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = piped.spawn().expect("the program starts");
         writeln!(child.stdin.take().expect("piped"), "{PASSWORD}").expect("the program reads");
@@ -92,17 +103,13 @@ impl Node {
         command.args(["--name", &format!("bench-{number}"), "--data-dir"]).arg(data_dir);
         match join {
             Some(address) => command.args(["--join", address]),
-            None => command.args(["--bootstrap", "--no-machine"]),
-        };
-        if is_secure() {
-            command.arg("--auto-tls");
-        }
-        if is_secure() && join.is_some() {
-            let (first, own) = (data_dir.with_file_name("1").join("tls"), data_dir.join("tls"));
-            std::fs::create_dir_all(&own).expect("a directory");
-            for name in ["ca.pem", "ca-key.pem"] {
-                std::fs::copy(first.join(name), own.join(name)).expect("the first node has an authority");
+            None => {
+                found(data_dir);
+                command.args(["--bootstrap", "--no-machine"])
             }
+        };
+        if is_secure() && join.is_some() {
+            command.arg("--token-file").arg(data_dir.with_file_name("1").join("admin-token"));
         }
         Node::spawn(&mut command, data_dir)
     }
@@ -110,7 +117,9 @@ impl Node {
     fn spawn(command: &mut Command, data_dir: &Path) -> Node {
         let node = harness::process::Node::start_with_stderr(command, Stdio::null());
         let authorities = if is_secure() { vec![data_dir.join("tls/ca.pem")] } else { Vec::new() };
-        Node { node, token: None, tls: TlsFiles { authorities, ..TlsFiles::default() } }
+        let token =
+            std::fs::read_to_string(data_dir.join("admin-token")).ok().map(|token| token.trim().to_owned());
+        Node { node, token, tls: TlsFiles { authorities, ..TlsFiles::default() } }
     }
 
     /// The value of a metric without labels.

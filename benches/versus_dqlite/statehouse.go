@@ -23,7 +23,10 @@ type statehouseCluster struct {
 
 func (c *statehouseCluster) start(ctx context.Context) (err error) {
 	c.http = map[string]string{}
-	role := []string{"--bootstrap"}
+	if err := exec.Command(*program, "init", "--data-dir", filepath.Join(*folder, "a")).Run(); err != nil {
+		return err
+	}
+	var role []string
 	for _, name := range []string{"a", "b", "c"} {
 		const free = "127.0.0.1:0"
 		arguments := []string{"serve", "--json", "--name", name, "--data-dir", filepath.Join(*folder, name),

@@ -56,7 +56,15 @@ impl Servers {
             command.args(["--etcd", "127.0.0.1:0", "--name", &format!("n{number}")]);
             match ready.first() {
                 Some(first) => command.arg("--join").arg(address(first, "client")),
-                None => command.arg("--bootstrap"),
+                None => {
+                    let mut init = Command::new(program);
+                    // Releases before `init` fail here, and found their cluster by --bootstrap.
+                    init.args(["init", "--data-dir"])
+                        .arg(directory.path().join("data"))
+                        .output()
+                        .expect("it runs");
+                    command.arg("--bootstrap")
+                }
             };
             command.arg("--data-dir").arg(directory.path().join("data"));
             let mut node = LoggedProcess::spawn(&mut command, directory);

@@ -2,6 +2,7 @@
 
 use std::future::pending;
 use std::io::IsTerminal;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -9,7 +10,7 @@ use serde_json::json;
 
 use super::backups::backup::warn;
 use super::input::confirmation::confirm;
-use super::{Global, outbox, output};
+use super::{Global, closing, outbox, output};
 use crate::backup::timestamp;
 use crate::proto::v1::PromoteStandbyRequest;
 
@@ -18,10 +19,26 @@ const PROMOTION_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// A promotion that takes longer says why.
 const SILENT_TIME: Duration = Duration::from_secs(6);
 
-/// Finalize an upgrade of Statehouse, or promote a standby
+/// Finalize an upgrade of Statehouse, promote a standby, or close an open cluster
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:\n  statehouse cluster finalize\n  statehouse cluster promote")]
 pub enum ClusterCommand {
+    /// Give an open cluster an authority, in the data directory of one node
+    #[command(
+        after_help = "A new cluster that listens beyond loopback needs none of this. To close an open one \
+            without a pause, keep --insecure until the last step:\n  \
+            1. Run `statehouse auth enable`.\n  \
+            2. Run this command for one node, and restart that node.\n  \
+            3. Restart each other node with --join and the first node's file `admin-token` as its token.\n  \
+            4. Give the clients tokens, from `statehouse token create` with that file.\n  \
+            5. Restart each node without --insecure.\n\n\
+            Examples:\n  statehouse cluster close --data-dir /var/lib/statehouse"
+    )]
+    Close {
+        /// Data directory of the node, which may be running
+        #[arg(long, value_name = "DIR")]
+        data_dir: PathBuf,
+    },
     /// Raise the cluster's version now; afterwards no node can go back to its former release
     #[command(
         after_help = "After an upgrade, the version is held for three days, or for the time of `serve \
@@ -56,6 +73,10 @@ impl ClusterCommand {
     pub async fn run(self, global: &Global) -> anyhow::Result<()> {
         let asks = |yes: bool| !yes && std::io::stdin().is_terminal();
         match self {
+            ClusterCommand::Close { data_dir } => {
+                closing::begin(&data_dir)?;
+                global.print_if_json(json!({ "done": true }))
+            }
             ClusterCommand::Finalize { yes } => finalize(global, asks(yes)).await,
             ClusterCommand::Promote { accept_data_loss, without, yes } => {
                 let request = PromoteStandbyRequest { accept_data_loss, without_machines: without };

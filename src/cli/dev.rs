@@ -6,7 +6,7 @@ use clap::Args;
 use futures_util::future;
 
 use super::lifecycle::{self, Daemon};
-use super::serve::HttpAccess;
+use super::serve::ClientAccess;
 use super::{ExitCode, Global, Usage, output};
 use crate::address::host_and_port;
 use crate::api::Server;
@@ -40,7 +40,7 @@ pub struct Dev {
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7072", value_parser = host_and_port)]
     http: String,
     #[command(flatten)]
-    http_access: HttpAccess,
+    access: ClientAccess,
     /// Address for clients of etcd's v3 API; the machine `kv` answers them
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
     etcd: Option<String>,
@@ -51,12 +51,11 @@ const PORTS_APART: u16 = 10;
 
 impl Dev {
     pub async fn run(self, global: &Global) -> anyhow::Result<ExitCode> {
-        let HttpAccess { http_origins, http_public, http_hosts } = &self.http_access;
         let mut bound = Vec::new();
         for number in 0..self.nodes {
             let listen = self.listen(number)?;
             let server = Server::bind(&listen).await?.with_dev_login(&self.data_dir);
-            bound.push((server.with_http_access(http_origins, http_hosts, *http_public)?, listen));
+            bound.push((self.access.apply(server, &[])?, listen));
         }
         let first = bound[0].0.addresses().client.to_string();
         let starting =

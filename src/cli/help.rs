@@ -14,8 +14,8 @@ const GROUPS: [(&str, &str); 5] = [
     ("Access", "auth login user role issuer token destination"),
     (
         "Operate",
-        "serve status doctor machine member cluster balance outbox backup restore recover soak completions \
-         man",
+        "init serve status doctor machine member cluster balance outbox backup restore recover soak \
+         completions man",
     ),
 ];
 

@@ -150,6 +150,9 @@ fn explain_how_to_add(global: &Global, name: &str, members: &[MemberInfo]) -> an
     let command = format!(
         "statehouse serve --data-dir DIR --name {name} --client HOST:PORT --peer HOST:PORT --join {join}"
     );
-    let text = format!("Start it on its computer, with addresses that the others reach:\n  {command}");
+    let text = format!(
+        "Start it on its computer, with addresses that the others reach, and with an \
+        administrator's STATEHOUSE_TOKEN:\n  {command}"
+    );
     global.print(json!({ "run": command }), text)
 }

@@ -7,6 +7,7 @@
 //! # Layout
 //! - `serve`, `dev`: run a node; `lifecycle`: ties its start and stop to signals; `soak`: runs a cluster
 //!   under churn
+//! - `init`: founds a cluster; `closing`: gives a node its certificates, and a new cluster its users
 //! - `users`: users, their roles and their tokens
 //! - `public_port`: the options of `serve` for the port that may face the internet
 //! - `deploy`: makes a cluster match an application; `application`: reads its file
@@ -32,6 +33,7 @@ mod backups;
 mod balance;
 mod call;
 mod client_urls;
+mod closing;
 mod cluster;
 mod compile_module;
 mod completions;
@@ -43,6 +45,7 @@ mod exit;
 mod generate;
 mod help;
 mod import_etcd;
+mod init;
 mod input;
 mod kv;
 mod lease;
@@ -79,6 +82,7 @@ use std::ffi::OsString;
 use std::fmt;
 use std::io::ErrorKind;
 use std::path::PathBuf;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use clap::builder::Resettable;
@@ -89,6 +93,7 @@ use self::backups::{backup, recover, restore};
 pub use self::exit::ExitCode;
 use self::input::{duration, password, payload};
 use self::users::{auth, issuer, role, user};
+use crate::access;
 use crate::address;
 use crate::client::Client;
 use crate::config::{self, CLIENT_ADDRESS};
@@ -96,7 +101,7 @@ use crate::proto::status as wire_status;
 use crate::time;
 use crate::tls::TlsFiles;
 use crate::toolchain::terminal::Usage;
-use crate::toolchain::terminal::progress;
+use crate::toolchain::terminal::{progress, text};
 use crate::trace::TraceContext;
 
 /// Statehouse runs your state machine, compiled to WebAssembly, on a replicated log.
@@ -159,6 +164,14 @@ struct Global {
     #[arg(long, global = true, env = "STATEHOUSE_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     token: Option<String>,
 
+    /// Read the token from this file, such as `admin-token` in a node's data directory, unless --token is
+    /// given
+    #[arg(long, global = true, env = "STATEHOUSE_TOKEN_FILE", value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// That file's contents. It may be a pipe, which can be read only once.
+    #[arg(skip)]
+    read_token: OnceLock<String>,
+
     /// Print data and errors as JSON
     #[arg(long, global = true)]
     json: bool,
@@ -182,6 +195,7 @@ struct Global {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    Init(init::Init),
     Serve(Box<serve::Serve>),
     Dev(dev::Dev),
     Deploy(deploy::Deploy),
@@ -378,6 +392,7 @@ impl Command {
             Command::Token(command) => command.run(global).await?,
             Command::Backup(command) => command.run(global).await?,
             Command::Restore(command) => command.run(global).await?,
+            Command::Init(command) => command.run(global)?,
             Command::Recover(command) => command.run(global)?,
             Command::ImportEtcd(command) => command.run(global).await?,
             Command::Simulate(command) => command.run(global)?,
@@ -401,6 +416,25 @@ impl Global {
         }
     }
 
+    /// The token of the option, or else that in the file.
+    fn token(&self) -> anyhow::Result<Option<&str>> {
+        if let (None, Some(path), None) = (&self.token, &self.token_file, self.read_token.get()) {
+            let token = text::file(path)?;
+            self.read_token.get_or_init(|| token);
+        }
+        Ok(self.token.as_ref().or(self.read_token.get()).map(String::as_str))
+    }
+
+    /// The certificate (DER) of the authority that the token carries.
+    fn token_authority(&self) -> anyhow::Result<Option<Vec<u8>>> {
+        Ok(access::authority_of(self.token()?.unwrap_or_default())?)
+    }
+
+    /// Makes a client trust the authority that the token carries.
+    fn trusting(&self, client: Client) -> anyhow::Result<Client> {
+        Ok(client.with_authority_of(self.token()?.unwrap_or_default())?)
+    }
+
     /// Creates a client for the endpoints.
     fn client(&self) -> anyhow::Result<Client> {
         self.authenticated(self.anonymous()?)
@@ -408,7 +442,7 @@ impl Global {
 
     /// Makes a client send the token, or log in.
     fn authenticated(&self, client: Client) -> anyhow::Result<Client> {
-        match (&self.user, &self.token) {
+        match (&self.user, self.token()?) {
             (Some(user), _) => {
                 // Names may have a colon, but without a password this is more likely etcdctl's form.
                 if user.contains(':') && std::env::var_os("STATEHOUSE_PASSWORD").is_none() {
@@ -424,7 +458,8 @@ impl Global {
 
     /// Creates a client that does not say who it is.
     fn anonymous(&self) -> anyhow::Result<Client> {
-        let client = Client::secure(&self.endpoints, self.tls())?.with_timeout(self.timeout).with_probe();
+        let client = self.trusting(Client::secure(&self.endpoints, self.tls())?)?;
+        let client = client.with_timeout(self.timeout).with_probe();
         if !self.trace {
             return Ok(client);
         }
@@ -523,7 +558,8 @@ mod tests {
 
     /// Command lines as the documentation shows them.
     const MANUAL: &[&str] = &[
-        "statehouse serve --data-dir D --name N --client 0.0.0.0:0 --peer h:1 --http [::1]:2 --bootstrap",
+        "statehouse serve --data-dir D --name N --client 0.0.0.0:0 --peer h:1 --http [::1]:2 --insecure",
+        "statehouse init --data-dir D",
         "statehouse serve --config FILE",
         "statehouse serve --data-dir D --name N --join a:1,b:2 --advertise host",
         "statehouse dev",
@@ -660,7 +696,7 @@ mod tests {
             "statehouse machine set NAME",
             "statehouse machine set NAME leases=5",
             "statehouse machine create NAME --module builtin:kv --replicas 8",
-            "statehouse serve --bootstrap --join a:1",
+            "statehouse init",
             "statehouse member remove",
             "statehouse role grant app",
             "statehouse role grant app fly",

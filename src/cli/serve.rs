@@ -11,20 +11,22 @@ use statehouse_internal_server::config::{LaterSettings, VERSION_HOLD, VERSION_HO
 use super::audit::{self, NodeAudit};
 use super::backups::backup::NodeBackups;
 use super::backups::standby::NodeStandby;
+use super::closing::{self, Exposure, Protection};
 use super::input::duration;
 use super::lifecycle::{self, Daemon, StoppedEarly};
 use super::public_port::PublicPort;
 use super::restart;
 use super::telemetry::Collector;
 use super::tls::{self, NodeTls};
+use super::users::admin_token;
 use super::{ExitCode, Global, Usage, client_urls, memory_budget, output, signals, telemetry};
 use crate::address::{self, host_and_port};
 use crate::api::{self, Server};
 use crate::backup::{Repository, Schedule};
-use crate::client::Client;
 use crate::config::{self, ConfigFile, EtcdListen, Listen};
 use crate::node::Node;
 use crate::node::config::NodeConfig;
+use crate::node::founding::{self, DirectoryContents};
 use crate::service::ServiceOptions;
 use crate::time::Clock;
 use crate::toolchain::terminal::text;
@@ -35,10 +37,12 @@ use crate::toolchain::terminal::text;
     after_help = "When the node is ready, it prints its addresses on one line to standard error, and with \
         --json also as one object to standard output. With port 0 the system chooses a port.\nSIGTERM and \
         SIGINT stop the node cleanly; a second one ends it at once. Exits with 1 and prints the reason if \
-        the node cannot start, or stops because its disk failed.\n\nExamples:\n  statehouse serve --data-dir \
-        /var/lib/statehouse --name a --bootstrap\n  statehouse serve --data-dir /var/lib/statehouse --name b \
-        --join 10.0.0.1:7070\n  statehouse serve --config /etc/statehouse.toml --http 127.0.0.1:7072\n  \
-        statehouse serve --print-config > statehouse.toml"
+        the node cannot start, or stops because its disk failed.\n\nA node that listens beyond loopback has \
+        TLS and users. It keeps the token of an administrator in the file `admin-token` of its data \
+        directory. A further node needs that token to join.\n\nExamples:\n  statehouse serve --data-dir \
+        /var/lib/statehouse --name a\n  statehouse serve --data-dir /var/lib/statehouse --name b --join \
+        10.0.0.1:7070\n  statehouse serve --config /etc/statehouse.toml --http 127.0.0.1:7072\n  statehouse \
+        serve --print-config > statehouse.toml"
 )]
 pub struct Serve {
     /// Directory for all data of the node; created if missing
@@ -60,7 +64,7 @@ pub struct Serve {
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
     http: Option<String>,
     #[command(flatten)]
-    http_access: HttpAccess,
+    access: ClientAccess,
     #[command(flatten)]
     public_port: PublicPort,
     /// Address for clients of etcd's v3 API [default: none]
@@ -78,10 +82,6 @@ pub struct Serve {
     /// allows all [default: none]
     #[arg(long, value_name = "URL", value_delimiter = ',', value_parser = api::parse_origin)]
     etcd_origins: Vec<String>,
-    /// Host names under which etcd's API as JSON is served without TLS, besides IP addresses, localhost and
-    /// the advertised names; * allows all
-    #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = api::parse_host)]
-    etcd_hosts: Vec<String>,
     /// Addresses or networks of proxies whose header X-Forwarded-For names the client, separated by commas
     /// [default: none]
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
@@ -104,8 +104,8 @@ pub struct Serve {
     /// addresses, such as 0.0.0.0:7070. With a port, other nodes connect to that port
     #[arg(long, value_name = "HOST[:PORT]", value_parser = address::advertised)]
     advertise: Option<String>,
-    /// Begin a new cluster if the data directory is empty
-    #[arg(long, conflicts_with = "join")]
+    // Has no effect. A node that was founded with this option restarts with an unchanged command line.
+    #[arg(long, hide = true)]
     bootstrap: bool,
     /// Join the cluster of the node at this client address if the data directory is empty; several addresses,
     /// separated by commas, are tried in turn. A member finds the other nodes through them if they have moved
@@ -132,20 +132,27 @@ pub struct Serve {
     print_config: bool,
 }
 
-/// The flags that say which clients the HTTP API serves.
-#[derive(Debug, Default, Args)]
-pub struct HttpAccess {
+/// The flags that say which clients a node serves.
+#[derive(Clone, Debug, Default, Args)]
+pub struct ClientAccess {
     /// Web pages that may use the HTTP API, such as `https://app.example.com`, separated by commas; * allows
     /// all [default: none]
     #[arg(long, value_name = "URL", value_delimiter = ',', value_parser = api::parse_origin)]
     pub http_origins: Vec<String>,
-    /// Serve the HTTP API to other computers also while the cluster has neither users nor client certificates
-    #[arg(long)]
-    pub http_public: bool,
-    /// Host names under which --http-public serves without TLS, besides IP addresses, localhost and the
-    /// advertised name; * allows all
+    /// Further names under which clients reach the node, such as that of a load balancer, separated by commas
     #[arg(long, value_name = "HOST", value_delimiter = ',', value_parser = api::parse_host)]
-    pub http_hosts: Vec<String>,
+    pub hosts: Vec<String>,
+    /// Open the node: everybody who reaches its ports may read and change all data, without TLS
+    #[arg(long)]
+    pub insecure: bool,
+}
+
+impl ClientAccess {
+    /// Lets `server` serve these clients, and the pages of `etcd_origins` on etcd's port.
+    pub fn apply(&self, server: Server, etcd_origins: &[String]) -> anyhow::Result<Server> {
+        let server = server.with_origins(&self.http_origins, etcd_origins)?.with_hosts(&self.hosts)?;
+        Ok(if self.insecure { server.insecure() } else { server })
+    }
 }
 
 pub fn node_name(text: &str) -> Result<String, String> {
@@ -175,23 +182,20 @@ impl Serve {
         })?;
         let data_dir = std::path::absolute(data_dir)?;
         let mut listen = listen(&file);
-        let file = tls::with_made(file, &data_dir, &listen)?;
-        listen.tls = tls::for_clients(&file.tls)?;
         client_urls::check(&listen)?;
-        let files = tls::for_joining(&file.tls, global);
-        let joining = |addresses: &[String]| global.authenticated(Client::secure(addresses, files.clone())?);
-        let node = NodeConfig {
-            peer_tls: tls::for_peers(&file.tls)?,
-            peer_names: file.tls.peer_names.clone(),
-            ..lifecycle::node_config(&file, data_dir.clone(), &listen, joining)?
+        let access = ClientAccess {
+            http_origins: file.http_origins.clone(),
+            hosts: later.hosts.clone(),
+            insecure: later.insecure == Some(true),
         };
+        let (node, protection) = self.prepare(&file, &mut listen, &data_dir, &access, global).await?;
         let audit = audit::of_node(&file.audit)?;
         let backups = self.backups.schedule(&file.backup, &later)?;
-        let mut server = Server::bind(&listen).await?;
+        let mut server = access.apply(Server::bind(&listen).await?, &file.etcd_origins)?;
         server = server.with_trusted_proxies(&later.trusted_proxies)?;
-        server = server.with_gateway_sites(&file.etcd_origins, &file.etcd_hosts)?;
-        server =
-            server.with_http_access(&file.http_origins, &file.http_hosts, file.http_public == Some(true))?;
+        if let Some(files) = &protection.optional_tls {
+            server = server.with_optional_tls(files)?;
+        }
         let hold = self.hold_version.or(later.hold_version_ms).map_or(VERSION_HOLD, Duration::from_millis);
         let public = self.public_port.bind(&mut server, later).await?;
         if let Some(audit) = audit {
@@ -210,7 +214,7 @@ impl Serve {
             Err(why) => return restart::if_healable(why, Duration::ZERO).await,
             Ok(daemon) => daemon,
         };
-        if let Err(why) = self.begin_work(&daemon.node, backups).await {
+        if let Err(why) = self.begin_work(&daemon.node, protection, backups).await {
             daemon.node.shutdown().await;
             return Err(why);
         }
@@ -223,14 +227,90 @@ impl Serve {
         }
     }
 
+    /// Checks the data directory, and gives the node and the ports of `listen` their certificates.
+    async fn prepare(
+        &self,
+        file: &ConfigFile,
+        listen: &mut Listen,
+        data_dir: &Path,
+        access: &ClientAccess,
+        global: &Global,
+    ) -> anyhow::Result<(NodeConfig, Protection)> {
+        let contents = DirectoryContents::of(data_dir)?;
+        self.check_directory(file, data_dir, contents)?;
+
+        let exposure = Exposure {
+            file,
+            listen,
+            hosts: &access.hosts,
+            data_dir,
+            is_insecure: access.insecure,
+            is_new_standby: self.standby.is_wanted() && !contents.has_node,
+        };
+        let protection = exposure.protect(global).await?;
+        listen.tls = tls::for_clients(&protection.tls)?;
+
+        // The members' ports for clients have the same kind of certificate as this node's.
+        let trusted = if file.tls.cert.is_some() { &file.tls } else { &protection.tls };
+        let joining = |addresses: &[String]| tls::joining_client(addresses, trusted, global);
+        let node = NodeConfig {
+            bootstrap: contents.is_founding || self.standby.is_wanted(),
+            peer_tls: tls::for_peers(&protection.tls)?,
+            peer_names: file.tls.peer_names.clone(),
+            ..lifecycle::node_config(file, data_dir.to_owned(), listen, joining)?
+        };
+        Ok((node, protection))
+    }
+
+    /// Checks that a directory without a node has exactly one way into a cluster.
+    fn check_directory(
+        &self,
+        file: &ConfigFile,
+        data_dir: &Path,
+        contents: DirectoryContents,
+    ) -> anyhow::Result<()> {
+        if contents.has_node {
+            return Ok(());
+        }
+
+        founding::check_usable(data_dir)?;
+        let joins = !file.join.is_empty();
+        if contents.is_founding && joins {
+            return Err(Usage(format!(
+                "`statehouse init` has founded a new cluster in {}, so its node cannot join another: start \
+                 it without --join, or empty the directory",
+                data_dir.display()
+            ))
+            .into());
+        }
+        if !contents.is_founding && !joins && !self.standby.is_wanted() {
+            return Err(founding::not_founded(data_dir).into());
+        }
+        Ok(())
+    }
+
     /// Does what the options ask of a node that has started.
-    async fn begin_work(&self, node: &Node, backups: Option<(Repository, Schedule)>) -> anyhow::Result<()> {
+    async fn begin_work(
+        &self,
+        node: &Node,
+        protection: Protection,
+        backups: Option<(Repository, Schedule)>,
+    ) -> anyhow::Result<()> {
         self.standby.start(node, backups.as_ref().map(|(repository, _)| repository)).await?;
+        if protection.needs_users {
+            closing::enable_users(node).await?;
+        }
+
         if let Some(path) =
             self.rescue_token.as_ref().filter(|path| !restart::has_restarted() || !path.exists())
         {
-            super::users::auth::write_rescue_token(node, path)?;
+            admin_token::write_rescue_token(node, path, protection.authority.as_deref())?;
         }
+        let has_tls = protection.tls.cert.is_some() || protection.optional_tls.is_some();
+        if has_tls && let Some(path) = admin_token::keep_current(node, protection.authority) {
+            tracing::info!("clients and further nodes connect with the token in {}", path.display());
+        }
+
         if let Some((repository, schedule)) = backups {
             node.schedule_backups(repository, schedule);
         }
@@ -248,7 +328,6 @@ impl Serve {
             data_dir: self.data_dir.clone().or(file.data_dir),
             name: self.name.clone().or(file.name),
             zone: self.zone.clone().or(file.zone),
-            bootstrap: if self.bootstrap || self.standby.is_wanted() { Some(true) } else { file.bootstrap },
             first_machine: match (self.no_machine, &self.machine) {
                 (true, _) => Some(false),
                 (_, Some(_)) => Some(true),
@@ -259,24 +338,24 @@ impl Serve {
             client: self.client.clone().or(file.client),
             peer: self.peer.clone().or(file.peer),
             http: self.http.clone().or(file.http),
-            http_origins: list(&self.http_access.http_origins, file.http_origins),
-            http_public: if self.http_access.http_public { Some(true) } else { file.http_public },
-            http_hosts: list(&self.http_access.http_hosts, file.http_hosts),
+            http_origins: list(&self.access.http_origins, file.http_origins),
             etcd: self.etcd.clone().or(file.etcd),
             etcd_machine: self.machine.clone().or(file.etcd_machine),
             etcd_advertise: list(&self.etcd_advertise, file.etcd_advertise),
             etcd_origins: list(&self.etcd_origins, file.etcd_origins),
-            etcd_hosts: list(&self.etcd_hosts, file.etcd_hosts),
             otlp: self.otlp.clone().or(file.otlp),
             tls: self.tls.merged(file.tls),
             audit: self.audit.merged(file.audit),
             ..file
         };
-        let trusted_proxies = list(&self.trusted_proxies, later.trusted_proxies);
-        Ok((
-            file,
-            LaterSettings { trusted_proxies, memory_bytes: self.memory.or(later.memory_bytes), ..later },
-        ))
+        let later = LaterSettings {
+            trusted_proxies: list(&self.trusted_proxies, later.trusted_proxies),
+            memory_bytes: self.memory.or(later.memory_bytes),
+            hosts: list(&self.access.hosts, later.hosts),
+            insecure: if self.access.insecure { Some(true) } else { later.insecure },
+            ..later
+        };
+        Ok((file, later))
     }
 }
 
@@ -346,8 +425,7 @@ mod tests {
     fn flags_go_before_the_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("s.toml");
-        let text =
-            "data_dir = 'f'\nname = 'file'\nbootstrap = true\n[listen]\nclient = 'f:1'\nhttp = 'f:2'\n";
+        let text = "data_dir = 'f'\nname = 'file'\ninsecure = true\n[listen]\nclient = 'f:1'\nhttp = 'f:2'\n";
         std::fs::write(&path, text).unwrap();
         let flags = Serve {
             config: Some(path),
@@ -355,10 +433,10 @@ mod tests {
             http: Some("g:3".into()),
             ..Serve::default()
         };
-        let (merged, _) = flags.merged().unwrap();
+        let (merged, later) = flags.merged().unwrap();
         assert_eq!(merged.data_dir, Some("f".into()));
         assert_eq!(merged.name.as_deref(), Some("flag"));
-        assert_eq!(merged.bootstrap, Some(true));
+        assert_eq!(later.insecure, Some(true));
         let listen = listen(&merged);
         assert_eq!((listen.client.as_str(), listen.http.as_deref()), ("f:1", Some("g:3")));
         assert_eq!(listen.peer.as_deref(), Some(config::PEER_ADDRESS));

@@ -1,26 +1,20 @@
 //! The options for certificates: those of every command, and those of a node.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use anyhow::bail;
 use clap::Args;
 
-use super::lifecycle::NODE_NAME;
-use super::{Global, Usage, output};
-use crate::address;
-use crate::config::{self, ConfigFile, Listen, TlsSettings, is_unspecified};
-use crate::node::Node;
-use crate::tls::{AutoTls, TlsFiles};
+use super::{Global, Usage};
+use crate::client::Client;
+use crate::config::{self, TlsSettings};
+use crate::tls::TlsFiles;
 
 /// Options of `serve` for the certificates of a node.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "TLS options")]
 pub struct NodeTls {
-    /// Make the certificates of the cluster, and use TLS for clients and between nodes; the other nodes need
-    /// tls/ca.pem and tls/ca-key.pem from the data directory of the first one
-    #[arg(long, conflicts_with_all = ["cert", "key", "peer_ca", "peer_cert", "peer_key"])]
-    auto_tls: bool,
-    /// Certificate of the node (PEM, with its chain): clients then connect with TLS
+    /// Certificate of the node for clients (PEM, with its chain) [default: one of the cluster's own
+    /// authority]
     #[arg(long, value_name = "FILE")]
     cert: Option<PathBuf>,
     /// Private key of --cert
@@ -47,10 +41,9 @@ pub struct NodeTls {
 impl NodeTls {
     /// Merges the options with the configuration file. They take precedence.
     pub fn merged(&self, file: TlsSettings) -> TlsSettings {
-        let NodeTls { auto_tls, cert, key, client_ca, peer_ca, peer_names, peer_cert, peer_key } =
-            self.clone();
+        let NodeTls { cert, key, client_ca, peer_ca, peer_names, peer_cert, peer_key } = self.clone();
         TlsSettings {
-            auto: if auto_tls { Some(true) } else { file.auto },
+            auto: None,
             cert: cert.or(file.cert),
             key: key.or(file.key),
             client_ca: client_ca.or(file.client_ca),
@@ -60,58 +53,6 @@ impl NodeTls {
             peer_key: peer_key.or(file.peer_key),
         }
     }
-}
-
-/// Makes the node's certificate if it is configured to do so.
-///
-/// # Errors
-/// If certificates are configured as well, or the authority of the cluster is missing.
-pub fn with_made(file: ConfigFile, data_dir: &Path, listen: &Listen) -> anyhow::Result<ConfigFile> {
-    if file.tls.auto != Some(true) {
-        return Ok(file);
-    }
-    let TlsSettings { cert, key, peer_ca, peer_cert, peer_key, .. } = &file.tls;
-    if [cert, key, peer_ca, peer_cert, peer_key].iter().any(|path| path.is_some()) {
-        bail!(Usage("with --auto-tls the node makes its certificates: leave the others out".into()));
-    }
-    let directory = data_dir.join("tls");
-    let node = file.name.as_deref().unwrap_or(NODE_NAME);
-    // A restored directory has no certificates, and there is no other node to copy them from.
-    let is_founder = !directory.join("ca.pem").exists() && Node::is_founder(data_dir)?;
-    let begins = file.bootstrap == Some(true) || (is_founder && file.join.is_empty());
-    let made = AutoTls::make(&directory, node, &hosts(listen), begins)?;
-    if is_founder {
-        output::notice("made a new authority: clients and the other nodes need its files");
-    }
-    output::notice(format_args!("clients trust this cluster with --ca {}", made.authority.display()));
-    let tls = TlsSettings {
-        cert: Some(made.certificate),
-        key: Some(made.key),
-        peer_ca: Some(made.authority),
-        client_ca: file.tls.client_ca,
-        peer_names: file.tls.peer_names,
-        ..TlsSettings::default()
-    };
-    Ok(ConfigFile { tls, ..file })
-}
-
-/// The hosts at which others reach a node.
-fn hosts(listen: &Listen) -> Vec<String> {
-    let etcd = listen.etcd.as_ref().map(|etcd| &etcd.address);
-    let addresses = [Some(&listen.client), listen.peer.as_ref(), listen.http.as_ref(), etcd];
-    let urls = listen.etcd_advertise.iter().filter_map(|url| url.split_once("://"));
-    let listened = addresses.into_iter().flatten().map(|address| &**address);
-    let mut hosts: Vec<String> = listened
-        .chain(urls.map(|(_, address)| address))
-        .filter(|address| !is_unspecified(address))
-        .map(address::host)
-        .chain(listen.advertise.as_deref())
-        .chain(["localhost", "127.0.0.1", "::1"])
-        .map(|host| host.trim_matches(['[', ']']).to_owned())
-        .collect();
-    hosts.sort();
-    hosts.dedup();
-    hosts
 }
 
 /// The files for the node's ports for clients. `None`: they do without TLS.
@@ -150,14 +91,23 @@ pub fn for_peers(settings: &TlsSettings) -> Result<Option<TlsFiles>, Usage> {
                 .into(),
         )),
         None if !settings.peer_names.is_empty() => {
-            Err(Usage("--peer-names are looked for in certificates: add --peer-ca or --auto-tls".into()))
+            Err(Usage("--peer-names are looked for in certificates: add --peer-ca".into()))
         }
         None => Ok(None),
     }
 }
 
+/// The client through which a node joins the cluster at `addresses`.
+pub fn joining_client(
+    addresses: &[String],
+    settings: &TlsSettings,
+    global: &Global,
+) -> anyhow::Result<Client> {
+    global.authenticated(global.trusting(Client::secure(addresses, for_joining(settings, global))?)?)
+}
+
 /// The files with which a node connects to a member of the cluster that it joins: by default its own.
-pub fn for_joining(settings: &TlsSettings, global: &Global) -> TlsFiles {
+fn for_joining(settings: &TlsSettings, global: &Global) -> TlsFiles {
     let given = global.tls();
     let TlsSettings { cert, key, client_ca, peer_cert, peer_key, peer_ca, .. } = settings.clone();
     let (certificate, key) = match (given.certificate, cert) {

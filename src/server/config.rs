@@ -7,7 +7,7 @@ pub mod path;
 
 use std::borrow::Cow;
 use std::fmt;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv6Addr, ToSocketAddrs};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -293,9 +293,9 @@ pub struct ConfigFile {
     pub http: Option<String>,
     /// `listen.http_origins`
     pub http_origins: Vec<String>,
-    /// `listen.http_public`
+    /// No key sets it.
     pub http_public: Option<bool>,
-    /// `listen.http_hosts`
+    /// No key sets it.
     pub http_hosts: Vec<String>,
     /// `listen.etcd`
     pub etcd: Option<String>,
@@ -305,7 +305,7 @@ pub struct ConfigFile {
     pub etcd_advertise: Vec<String>,
     /// `listen.etcd_origins`
     pub etcd_origins: Vec<String>,
-    /// `listen.etcd_hosts`
+    /// No key sets it.
     pub etcd_hosts: Vec<String>,
     /// `otlp`
     pub otlp: Option<String>,
@@ -339,6 +339,10 @@ pub struct LaterSettings {
     pub backup_key_command: Option<String>,
     /// `hold_version_ms`
     pub hold_version_ms: Option<u64>,
+    /// `insecure`
+    pub insecure: Option<bool>,
+    /// `listen.hosts`
+    pub hosts: Vec<String>,
     /// `memory_bytes`
     pub memory_bytes: Option<u64>,
     /// Whether the file has `limits.watch_queue_bytes_max`, whose default follows the memory.
@@ -356,7 +360,7 @@ pub struct LaterSettings {
 /// Paths of PEM files: the table `[tls]` of the configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsSettings {
-    /// `tls.auto`: whether the node makes its certificate itself.
+    /// No key sets it.
     pub auto: Option<bool>,
     /// `tls.cert`: the node's certificate.
     pub cert: Option<PathBuf>,
@@ -428,16 +432,16 @@ impl ConfigFile {
 }
 
 /// Top-level keys and tables, for error messages.
-const ROOT_KEYS: &str = "data_dir, name, zone, bootstrap, first_machine, join, otlp, memory_bytes, \
+const ROOT_KEYS: &str = "data_dir, name, zone, first_machine, join, insecure, otlp, memory_bytes, \
     hold_version_ms, [listen], [tls], [audit], [backup], [limits], [guests], [storage]";
 
 /// Keys of `[tls]`, for error messages.
 const TLS_KEYS: &str =
-    "auto, cert, key, client_ca, peer_cert, peer_key, peer_ca, peer_names, public_cert, public_key";
+    "cert, key, client_ca, peer_cert, peer_key, peer_ca, peer_names, public_cert, public_key";
 
 /// Keys of `[listen]`, for error messages.
 const LISTEN_KEYS: &str = "client, peer, http, advertise, etcd, etcd_machine, etcd_advertise, etcd_origins, \
-    etcd_hosts, http_origins, http_public, http_hosts, public, trusted_proxies";
+    http_origins, hosts, public, trusted_proxies";
 
 /// Checks a string and returns its normal form, or says what is wrong with it.
 type Normalize = fn(&str) -> Result<String, String>;
@@ -465,6 +469,7 @@ impl ConfigReader<'_> {
                 "bootstrap" => file.bootstrap = self.truth("bootstrap", value),
                 "first_machine" => file.first_machine = self.truth("first_machine", value),
                 "join" => file.join = self.list("join", value, address::server),
+                "insecure" => self.later.insecure = self.truth("insecure", value),
                 "otlp" => file.otlp = self.address("otlp", value),
                 "listen" => self.listen(value, &mut file),
                 "tls" => file.tls = self.tls(value),
@@ -501,12 +506,10 @@ impl ConfigReader<'_> {
                 "etcd" => file.etcd = self.address("listen.etcd", value),
                 "etcd_machine" => file.etcd_machine = self.text("listen.etcd_machine", value),
                 "etcd_advertise" => file.etcd_advertise = self.client_urls("listen.etcd_advertise", value),
-                "http_public" => file.http_public = self.truth("listen.http_public", value),
-                // The server checks these five.
+                // The server checks these four.
                 "http_origins" => file.http_origins = self.list("listen.http_origins", value, as_written),
-                "http_hosts" => file.http_hosts = self.list("listen.http_hosts", value, as_written),
+                "hosts" => self.later.hosts = self.list("listen.hosts", value, as_written),
                 "etcd_origins" => file.etcd_origins = self.list("listen.etcd_origins", value, as_written),
-                "etcd_hosts" => file.etcd_hosts = self.list("listen.etcd_hosts", value, as_written),
                 "trusted_proxies" => {
                     self.later.trusted_proxies = self.list("listen.trusted_proxies", value, as_written)
                 }
@@ -525,7 +528,6 @@ impl ConfigReader<'_> {
         let mut tls = TlsSettings::default();
         for (key, value) in self.table("tls", value).into_iter().flatten() {
             match key.get_ref().as_ref() {
-                "auto" => tls.auto = self.truth("tls.auto", value),
                 "cert" => tls.cert = self.path("tls.cert", value),
                 "key" => tls.key = self.path("tls.key", value),
                 "client_ca" => tls.client_ca = self.path("tls.client_ca", value),
@@ -722,6 +724,13 @@ pub fn check_address(address: &str) -> Result<(), String> {
 /// cannot connect to it.
 pub fn is_unspecified(address: &str) -> bool {
     address::host(address).trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
+}
+
+/// Whether other computers can reach a node that listens on `address` (`host:port`). False for a name that
+/// cannot be resolved, on which no node can listen.
+#[doc(hidden)]
+pub fn is_exposed(address: &str) -> bool {
+    address.to_socket_addrs().is_ok_and(|mut found| found.any(|it| !it.ip().to_canonical().is_loopback()))
 }
 
 /// Parses a URL at which etcd clients reach a node: `http://host:port`, or `https://host:port` for a proxy in

@@ -9,10 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::api::{Addresses, Running, Server};
-use crate::config::{ETCD_MACHINE, Limits, VERSION_HOLD};
+use crate::config::{ETCD_MACHINE, Limits, VERSION_HOLD, is_exposed};
 use crate::error::{Error, Fault};
 use crate::node::Node;
-use crate::node::config::NodeConfig;
+use crate::node::config::{NodeConfig, StartOptions};
 use crate::time::Clock;
 
 /// How long the first start of a cluster waits for its first machine.
@@ -127,10 +127,10 @@ impl Service {
     ///
     /// use statehouse::{Client, Join, NodeConfig, PeerConfig, Service, ServiceOptions};
     ///
-    /// // Join the cluster of the node at 10.0.0.1, which has a `peer` address too.
+    /// // Join the cluster of another node on this computer, which has a `peer` address too.
     /// let config = NodeConfig {
-    ///     join: Some(Join(Arc::new(Client::new(["10.0.0.1:7070"])?))),
-    ///     peer: Some(PeerConfig { listen: "10.0.0.2:7071".into(), advertise: None }),
+    ///     join: Some(Join(Arc::new(Client::new(["127.0.0.1:7080"])?))),
+    ///     peer: Some(PeerConfig { listen: "127.0.0.1:7071".into(), advertise: None }),
     ///     ..NodeConfig::new("data", "b")
     /// };
     /// let service = Service::start(server, config, ServiceOptions::default()).await?;
@@ -141,7 +141,8 @@ impl Service {
     ///
     /// # Errors
     /// Those of [`Node::open`] and [`Server::start`]; `Invalid` if the etcd port listens on all addresses of
-    /// the computer and `config` has no `etcd_address`.
+    /// the computer and `config` has no `etcd_address`, or if a port listens beyond loopback without TLS and
+    /// the server is not [`insecure`](Server::insecure).
     pub async fn start(
         server: Server,
         config: NodeConfig,
@@ -164,9 +165,15 @@ impl Service {
         cancelled: impl Future<Output = ()> + Send,
     ) -> Result<Service, StartError> {
         advertise_bound_addresses(&server, &mut config)?;
+        check_encrypted(&server, &config)?;
         let (addresses, begins) = (server.addresses(), config.bootstrap);
         let mut cancelled = pin!(cancelled);
-        let node = Node::begin_unless(config, options.version_hold, Box::pin(cancelled.as_mut())).await?;
+        let start = StartOptions {
+            version_hold: options.version_hold,
+            is_insecure: server.is_insecure(),
+            unfinished: None,
+        };
+        let node = Node::begin_unless(config, start, Box::pin(cancelled.as_mut())).await?;
         if options.is_standby {
             node.expect_following();
         }
@@ -184,6 +191,7 @@ impl Service {
             if let Some(name) = &first_machine {
                 create_first_machine(&node, name).await?;
             }
+            node.end_founding().await?;
             node.set_creating_first_machine(false);
             tokio::select! {
                 biased;
@@ -264,6 +272,21 @@ impl Service {
         tokio::join!(self.node.shutdown_within(Duration::ZERO), tokio::time::sleep(FAULT_LINGER));
         self.running.stop().await;
     }
+}
+
+/// Refuses a port that other computers reach without TLS, unless the node is insecure.
+fn check_encrypted(server: &Server, config: &NodeConfig) -> Result<(), Error> {
+    let peer = config.peer.as_ref().map(|peer| &peer.listen);
+    let address = match (server.exposed_address(), peer) {
+        _ if server.is_insecure() => return Ok(()),
+        (Some(address), _) if !server.has_tls() => address.to_string(),
+        (_, Some(address)) if config.peer_tls.is_none() && is_exposed(address) => address.clone(),
+        _ => return Ok(()),
+    };
+    Err(Error::Invalid(format!(
+        "other computers could reach {address} without TLS: listen on 127.0.0.1, or open the node to \
+         everybody with --insecure (`Server::insecure` in a program)"
+    )))
 }
 
 /// Fills the addresses that `config` leaves empty with those of the server's sockets.

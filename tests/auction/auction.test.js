@@ -265,18 +265,17 @@ describe("three nodes that serve the page, with stand-ins for login and payments
     );
     // Without a name that leads to all nodes, each is an origin of its own.
     const options =
-      "--auto-tls --public=127.0.0.1:0 --public-cert=cert.pem --public-key=key.pem --http-origins=*";
+      "--public=127.0.0.1:0 --public-cert=cert.pem --public-key=key.pem --http-origins=*";
+    await cli("init", "--data-dir", "a");
+    await cli("cluster", "close", "--data-dir", "a");
     for (const name of ["a", "b", "c"]) {
-      for (const file of name === "a" ? [] : ["ca.pem", "ca-key.pem"])
-        fs.cpSync(`${directory}/a/tls/${file}`, `${directory}/${name}/tls/${file}`);
       const node = await serve(name, ...options.split(" "));
+      env.STATEHOUSE_TOKEN = fs.readFileSync(`${directory}/a/admin-token`, "utf8").trim();
       nodes.push({ ...node, url: `https://${(await node.printed(/"public":"(.*?)"/))[1]}` });
     }
     const origins = nodes.map(({ url }) => url);
     provider = await startProvider(origins);
     Object.assign(env, {
-      STATEHOUSE_CA: `${directory}/a/tls/ca.pem`,
-      STATEHOUSE_PASSWORD: "correct horse",
       ISSUER_URL: provider.url,
       NODE_EXTRA_CA_CERTS: `${directory}/cert.pem`,
       PAYMENTS_URL: ports[5174].url,
@@ -286,8 +285,6 @@ describe("three nodes that serve the page, with stand-ins for login and payments
       VITE_ISSUER_URL: provider.url,
       VITE_NODES: origins.join(),
     });
-    await cli("auth", "enable");
-    env.STATEHOUSE_TOKEN = await cli("login", "root");
     fs.rmSync(`${app}/web/client`, { recursive: true });
     await run("npm", ["run", "build"], app);
     await cli("deploy", app);

@@ -220,11 +220,12 @@ fn a_configuration_is_printed_that_reads_back() {
     let text = printed.ok().replace("#data_dir = \"statehouse-data\"", &format!("data_dir = {data:?}"));
     let text = text.replace("#name = \"node-1\"", "name = \"from-file\"");
     let config = write_file(directory.path(), "statehouse.toml", text);
+    harness::process::found(&data);
     let mut serve = program();
-    serve.args(["serve", "--json", "--bootstrap", "--config", &config]);
+    serve.args(["serve", "--json", "--config", &config]);
     let node = Node::start(serve.args(["--client", "127.0.0.1:0", "--peer", "127.0.0.1:0"]));
     assert_eq!(node.run(["status", "--json"]).json()["name"], "from-file");
-    assert!(data.is_dir());
+    assert!(data.join("identity").exists());
 }
 
 #[test]

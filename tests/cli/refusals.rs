@@ -209,14 +209,14 @@ fn serve(data_dir: &Path, arguments: &[&str]) -> Done {
 #[test]
 fn a_data_directory_is_for_one_node() {
     let directory = directory();
-    serve(directory.path(), &[]).failed(1, &["--bootstrap"]);
+    serve(directory.path(), &[]).failed(1, &["statehouse init"]);
     let node = Node::serve(directory.path(), &["--name", "one"]);
     serve(directory.path(), &["--name", "one"]).failed(1, &["in use"]);
     node.kill();
     serve(directory.path(), &["--name", "two"]).failed(1, &["one", "two"]);
     let file = directory.path().join("file");
     std::fs::write(&file, b"").unwrap();
-    serve(&file, &["--bootstrap"]).failed(1, &["file", "not a directory"]);
+    serve(&file, &[]).failed(1, &["file", "not a directory"]);
 }
 
 #[test]
@@ -225,8 +225,9 @@ fn a_taken_address_is_named() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     let data = directory.path().join("data");
-    serve(&data, &["--bootstrap", "--http", &address]).failed(1, &[&address, "in use"]);
-    assert!(!data.exists(), "the data directory was created before the addresses were bound");
+    crate::harness::process::found(&data);
+    serve(&data, &["--http", &address]).failed(1, &[&address, "in use"]);
+    assert!(!data.join("identity").exists(), "the node has begun before the addresses were bound");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! TLS: nodes with certificates, clients that use them or not, and certificates that are replaced.
 
+mod closed;
 mod example;
 mod expiry;
 mod files;
@@ -20,6 +21,11 @@ const WAIT: Wait = Wait::up_to(TIMEOUT).every_ms(100);
 /// The command that serves the node `name` from a directory of that name in `root`.
 fn serving(root: &Path, name: &str) -> Command {
     operations::serve(root, name, &["--no-machine"])
+}
+
+/// The same for the first node of a new cluster.
+fn founding(root: &Path, name: &str) -> Command {
+    operations::serve(root, name, &["--bootstrap", "--no-machine"])
 }
 
 /// Runs a command of the program against the address with these options.
@@ -97,45 +103,7 @@ fn certificates_that_cannot_be_used_end_the_start_with_the_reason() {
     start(&["--peer-ca", cert]).failed(2, &["--peer-ca needs", "--peer-cert"]);
     start(&["--peer-cert", cert, "--peer-key", key]).failed(2, &["add --peer-ca"]);
     start(&["--peer-key", key]).failed(2, &["add --peer-ca"]);
-    start(&["--auto-tls", "--cert", cert]).failed(2, &["--auto-tls", "--cert"]);
-    assert!(!data.exists(), "the data directory was touched");
-}
-
-#[test]
-fn a_cluster_makes_its_own_certificates() {
-    let directory = directory();
-    let data = ["a", "b"].map(|name| directory.path().join(name));
-    let first = Node::serve(&data[0], &["--name", "a", "--auto-tls"]);
-    let authority = data[0].join("tls/ca.pem");
-    let trust = ["--ca", text(&authority)];
-    run_at(&first.client, &trust, &["machine", "create", "kv", "--module", "builtin:kv"]).ok();
-
-    // The key of the authority is only needed for new nodes.
-    let [key, elsewhere] = [data[0].join("tls/ca-key.pem"), directory.path().join("safe")];
-    let made = std::fs::read(&authority).unwrap();
-    std::fs::rename(&key, &elsewhere).unwrap();
-    drop(first);
-    let first = Node::serve(&data[0], &["--name", "a", "--auto-tls"]);
-    assert!(std::fs::read(&authority).unwrap() == made, "another authority was made");
-    std::fs::rename(elsewhere, key).unwrap();
-
-    let join = || operations::serve(directory.path(), "b", &["--auto-tls", "--join", &first.client]);
-    run_with(&mut join(), b"").failed(1, &["copy `tls/ca.pem` and `tls/ca-key.pem`", "b/tls"]);
-    for name in ["ca.pem", "ca-key.pem"] {
-        std::fs::copy(data[0].join("tls").join(name), data[1].join("tls").join(name)).unwrap();
-    }
-    let second = Node::start(&mut join());
-    run_at(&second.client, &trust, &["kv", "put", "colour", "green"]).ok();
-    assert_eq!(run_at(&first.client, &trust, &["kv", "get", "colour"]).ok(), "green");
-    let members = run_at(&second.client, &trust, &["member", "list", "--json"]).json();
-    assert_eq!(members["members"].as_array().map(Vec::len), Some(2), "{members}");
-
-    // A node outside the cluster's authority cannot join, whatever it knows.
-    let mut stranger =
-        operations::serve(directory.path(), "c", &["--join", &format!("https://{}", first.client)]);
-    run_with(stranger.args(trust), b"").failed(1, &["TLS for nodes"]);
-    let members = run_at(&first.client, &trust, &["member", "list", "--json"]).json();
-    assert_eq!(members["members"].as_array().map(Vec::len), Some(2), "{members}");
+    assert!(!data.join("identity").exists(), "the node has begun");
 }
 
 #[test]

@@ -149,10 +149,11 @@ fn a_variable_that_is_set_to_nothing_is_not_set() {
     }
 }
 
-/// Starts a node that bootstraps a cluster in `data`, on ports that the system chooses.
+/// Starts a node that founds a cluster in `data`, on ports that the system chooses.
 fn begin(data: &Path, arguments: &[&str]) -> Result<Node, (Option<i32>, String)> {
+    crate::harness::process::found(data);
     let mut command = program();
-    command.args(["serve", "--json", "--bootstrap", "--client", "127.0.0.1:0", "--peer", "127.0.0.1:0"]);
+    command.args(["serve", "--json", "--client", "127.0.0.1:0", "--peer", "127.0.0.1:0"]);
     command.arg("--data-dir").arg(data).args(arguments);
     Node::attempt(&mut command, Stdio::piped(), |_| {})
 }
@@ -171,7 +172,7 @@ fn an_advertised_address_that_leads_nowhere_is_refused_before_anything_is_begun(
         };
         assert_eq!(code, Some(2), "{stderr}");
         assert!(stderr.contains(arguments[1]), "{stderr}");
-        assert!(!data.exists());
+        assert!(!data.join("identity").exists());
     }
 }
 

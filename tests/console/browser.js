@@ -93,7 +93,8 @@ async function tabTo(target) {
 
 describe("the console", () => {
   before(async () => {
-    const { client, http } = await serve("alpha", "--bootstrap");
+    cli(`init --data-dir ${path.join(directory, "alpha")}`);
+    const { client, http } = await serve("alpha");
     await Promise.all(["beta", "gamma"].map((name) => serve(name, "--join", client)));
     env.STATEHOUSE_ENDPOINTS = client;
     origin = `http://${http}`;

@@ -2,6 +2,8 @@
 image: {repository: statehouse, tag: test, pullSecrets: [{name: registry}]}
 replicas: 5
 storage: {className: fast}
+insecure: true
+hosts: [statehouse.example.com]
 tlsSecret: certificate
 envSecret: environment
 config: |

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use super::process::{Node, directory, program};
+use super::process::{Node, directory, found, program};
 use super::wait::Wait;
 
 /// Free addresses for one node, which listens on them again after a restart.
@@ -30,7 +30,7 @@ pub fn ports() -> Ports {
     Ports { client: address(client), peer: address(peer) }
 }
 
-/// The command of the node `nNUMBER`. The first one bootstraps a cluster without a machine.
+/// The command of the node `nNUMBER`. The first one founds a cluster without a machine.
 pub fn serve(root: &Path, number: usize, ports: &[Ports]) -> Command {
     let mut command = serve_with_kv(root, number, ports);
     command.args((number == 0).then_some("--no-machine"));
@@ -45,7 +45,10 @@ pub fn serve_with_kv(root: &Path, number: usize, ports: &[Ports]) -> Command {
     command.args(["--client", &ports[number].client.to_string()]);
     command.args(["--peer", &ports[number].peer.to_string()]);
     match number {
-        0 => command.arg("--bootstrap"),
+        0 => {
+            found(&root.join("n0"));
+            command.arg("--bootstrap")
+        }
         _ => command.args(["--join", &ports[0].client.to_string()]),
     };
     command

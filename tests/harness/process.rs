@@ -29,7 +29,7 @@ pub fn program() -> Command {
     let path = std::env::var_os("TESTED_PROGRAM").filter(|path| !path.is_empty());
     let caching = compiler::caching().filter(|_| path.is_none());
     let mut command = Command::new(path.unwrap_or_else(|| env!("CARGO_BIN_EXE_statehouse").into()));
-    for name in ["ENDPOINTS", "LOG", "CA", "CLIENT_CERT", "CLIENT_KEY", "COMPILER"] {
+    for name in ["ENDPOINTS", "LOG", "CA", "CLIENT_CERT", "CLIENT_KEY", "COMPILER", "TOKEN", "TOKEN_FILE"] {
         command.env_remove(format!("STATEHOUSE_{name}"));
     }
     command.env("NO_COLOR", "1").envs(caching.map(|path| (compiler::VARIABLE, path)));
@@ -151,9 +151,26 @@ pub fn wait_or_kill(child: &mut Child, timeout: Duration) -> Option<ExitStatus> 
     }
 }
 
+/// Founds a cluster in `data`, unless a node has run there.
+///
+/// A failure is left to the start of the node, which then names the directory's problem. Releases before
+/// `init` found their cluster by `serve --bootstrap`, so tests give that option too.
+pub fn found(data: &Path) {
+    if data.is_absolute() && !data.join("identity").exists() {
+        finish(program().args(["init", "--data-dir"]).arg(data));
+    }
+}
+
+/// Founds a cluster in `data` that has TLS and users, although it listens on loopback.
+pub fn found_closed(data: &Path) {
+    found(data);
+    finish(program().args(["cluster", "close", "--data-dir"]).arg(data)).ok();
+}
+
 /// Adds the arguments of a node that serves from `data`, on ports that the system chooses. A new cluster
 /// starts without a machine: tests create those that they need.
 pub fn serve_arguments(command: &mut Command, data: &Path) {
+    found(data);
     command.args([
         "serve",
         "--json",

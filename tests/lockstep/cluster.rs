@@ -245,6 +245,7 @@ impl Cluster {
         if !others.is_empty() {
             command.args(["--join", &others.join(",")]);
         } else if !member.data.exists() {
+            crate::harness::process::found(&member.data);
             command.args(["--bootstrap", "--no-machine"]);
         }
     }

@@ -135,7 +135,7 @@ async fn a_data_directory_that_cannot_be_used_is_named() {
     let path = directory.path().display().to_string();
     let without = NodeConfig { bootstrap: false, ..config(&directory) };
     let error = error_text(Node::open(without).await.map(drop));
-    assert!(error.contains("--bootstrap") && error.contains(&path), "{error}");
+    assert!(error.contains("statehouse init") && error.contains(&path), "{error}");
 
     let node = Node::open(config(&directory)).await.unwrap();
     let error = error_text(Node::open(config(&directory)).await.map(drop));

@@ -1,7 +1,7 @@
 //! Compares the interfaces of the present version with the lists of former releases.
 //!
 //! `tests/released/RELEASE/` has a list for each interface, one item on each line. Items may be added but not
-//! changed or removed. To permit the change of a default, put `#` before its line and the reason after it.
+//! changed or removed. To permit a change, put `#` before its line and the reason after it.
 //!
 //! With `NEW_RELEASE=NAME`, the tests write the lists of the present version to `tests/released/NAME/`
 //! instead.

@@ -37,11 +37,18 @@ def free_ports(count: int) -> list[int]:
 
 
 class Node:
-    def __init__(self, folder: Path, name: str, *arguments: str, wrapper: Sequence[str] = ()) -> None:
+    def __init__(
+        self, folder: Path, name: str, *arguments: str, wrapper: Sequence[str] = (), closed: bool = False
+    ) -> None:
         self.name, self.log = name, folder / f"{name}.log"
         flags = [flag for flag in ["--client", "--peer", "--http"] if flag not in arguments]
         ports = [word for flag in flags for word in [flag, "127.0.0.1:0"]]
         serve = [STATEHOUSE, "serve", "--json", "--data-dir", str(folder / name), "--name", name, *ports]
+        if "--bootstrap" in arguments:
+            # Releases before `init` fail here, and found their cluster by the option.
+            subprocess.run([STATEHOUSE, "init", "--data-dir", folder / name], capture_output=True, check=False)
+        if closed:
+            run(STATEHOUSE, "cluster", "close", "--data-dir", folder / name)
         self.command = [*wrapper, *serve, *arguments]
         self.start()
 
@@ -66,7 +73,7 @@ class Node:
 
 
 @contextlib.contextmanager
-def cluster(folder: Path, size: int, *arguments: str) -> Iterator[list[Node]]:
+def cluster(folder: Path, size: int, *arguments: str, closed: bool = False) -> Iterator[list[Node]]:
     folder.mkdir()
     settings = folder / "settings.toml"
     settings.write_text(f"[guests]\ncompile_seconds_max = {TIMEOUT_S}\n")
@@ -74,7 +81,7 @@ def cluster(folder: Path, size: int, *arguments: str) -> Iterator[list[Node]]:
     try:
         for name in "abc"[:size]:
             role = ["--join", nodes[0].client] if nodes else ["--bootstrap"]
-            nodes.append(Node(folder, name, "--config", str(settings), *role, *arguments))
+            nodes.append(Node(folder, name, "--config", str(settings), *role, *arguments, closed=closed))
         yield nodes
     finally:
         for node in nodes:

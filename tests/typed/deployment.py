@@ -12,7 +12,6 @@ from pathlib import Path
 from cluster import STATEHOUSE, TIMEOUT_S, Node, run
 
 PROJECT = Path(__file__).resolve().parents[2]
-PASSWORD = "correct horse battery"
 # The public key of the example in RFC 8037. With fixed keys, no node asks the issuer.
 KEY = {"kty": "OKP", "crv": "Ed25519", "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}
 LEDGER = '[machines.ledger]\nmodule = "ledger.wasm"\nsettings = { leases_max = 10 }\n'
@@ -49,15 +48,12 @@ def check_out(folder: Path) -> Path:
 def start_cluster(folder: Path, stack: contextlib.ExitStack) -> None:
     nodes: list[Node] = []
     for name in "abc":
-        for file in folder.glob("a/tls/ca*.pem"):
-            (folder / name / "tls").mkdir(parents=True, exist_ok=True)
-            shutil.copy(file, folder / name / "tls")
-        nodes.append(Node(folder, name, "--auto-tls", f"--join={nodes[0].client}" if nodes else "--bootstrap"))
+        role = f"--join={nodes[0].client}" if nodes else "--bootstrap"
+        nodes.append(Node(folder, name, role, closed=not nodes))
         stack.callback(nodes[-1].kill)
+        os.environ["STATEHOUSE_TOKEN"] = (folder / "a/admin-token").read_text().strip()
     os.environ["STATEHOUSE_CA"] = str(folder / "a/tls/ca.pem")
     os.environ["STATEHOUSE_ENDPOINTS"] = ",".join(node.client for node in reversed(nodes))
-    run(STATEHOUSE, "auth", "enable", text=PASSWORD)
-    os.environ["STATEHOUSE_TOKEN"] = run(STATEHOUSE, "login", "root", text=PASSWORD).strip()
 
 
 def deploy(folder: Path, *options: str, refusal: str = "") -> list[str]:

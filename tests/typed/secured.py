@@ -14,9 +14,9 @@ USERS = {"clerk": ("command watch", "hall-*"), "viewer": ("query watch", "hall-*
 
 
 def check(folder: Path, component: Path, programs: dict[str, Path]) -> None:
-    with cluster(folder, 1, "--auto-tls") as [node]:
+    with cluster(folder, 1, closed=True) as [node]:
         authority = str(folder / node.name / "tls/ca.pem")
-        environment = {**os.environ, "STATEHOUSE_CA": authority}
+        environment = {**os.environ, "STATEHOUSE_TOKEN_FILE": str(folder / node.name / "admin-token")}
 
         def administer(*arguments: object) -> str:
             command = [STATEHOUSE, "--endpoints", node.client, "--timeout", *map(str, [TIMEOUT_S, *arguments])]
@@ -32,8 +32,6 @@ def check(folder: Path, component: Path, programs: dict[str, Path]) -> None:
                 command, input="go\n", env=env, capture_output=True, text=True, check=False, timeout=TIMEOUT_S
             )
 
-        administer("auth", "enable")
-        environment["STATEHOUSE_TOKEN"] = administer("login", "root").strip()
         for user, (rights, machines) in USERS.items():
             administer("role", "add", user)
             administer("role", "grant", user, *rights.split(), "--machine", machines)

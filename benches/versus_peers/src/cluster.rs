@@ -167,7 +167,12 @@ async fn start_node(
     command.arg(processes.directory().join(number.to_string()));
     match join {
         Some(address) => command.args(["--join", address]),
-        None => command.args(["--bootstrap", "--no-machine"]),
+        None => {
+            let data = processes.directory().join(number.to_string());
+            // Releases before `init` fail here, and found their cluster by --bootstrap.
+            Command::new(program).args(["init", "--data-dir"]).arg(data).output()?;
+            command.args(["--bootstrap", "--no-machine"])
+        }
     };
     processes.spawn(&mut command)?;
     let address = |line: &str| {

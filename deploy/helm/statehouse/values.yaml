@@ -18,21 +18,25 @@ resources:
     cpu: 500m
     memory: 1Gi
 
-# A Secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. Encrypts the traffic of clients and
-# nodes. The certificate must be valid for servers and clients, and name the service and
+# Opens the cluster to every pod that reaches it: no TLS, and no users.
+insecure: false
+# Names under which clients reach the cluster, besides those of its Service.
+hosts: []
+# A Secret with tls.crt, tls.key and ca.crt, as cert-manager writes it, in place of the cluster's own
+# certificates. The certificate must be valid for servers and clients, and name the service and
 # *.RELEASE-nodes.NAMESPACE.svc.cluster.local. Every certificate from ca.crt passes as that of a node: use an
 # authority of their own, or set `tls.peer_names` in `config`.
 tlsSecret: ""
-# A Secret with environment variables, such as STATEHOUSE_TOKEN and AWS_SECRET_ACCESS_KEY.
+# A Secret with environment variables, such as AWS_SECRET_ACCESS_KEY.
 envSecret: ""
-# The configuration file (`statehouse serve --print-config`). Leave out `bootstrap` and `join`.
+# The configuration file (`statehouse serve --print-config`). Leave out `join` and `insecure`.
 config: ""
 # A Secret whose entry `key` encrypts the backups that `config` schedules. Keep a copy outside the cluster.
 backupKeySecret: ""
 # An existing service account, such as one with a role for the bucket of the backups.
 serviceAccountName: ""
 
-# Begins a new cluster from a backup instead of empty. Has no effect unless all volumes are empty.
+# Lets found.sh begin the cluster from a backup instead of empty.
 restore:
   # s3://BUCKET/PREFIX
   from: ""
@@ -52,8 +56,6 @@ ports:
   client: 7070
   peer: 7071
   http: 7072
-  # Open only while a pod with an empty volume waits for a cluster.
-  waiting: 7073
   # Set to 2379 to serve etcd's API.
   etcd: 0
   # Set to 7443 to serve sites, hooks and end users' calls, through the Service RELEASE-public.

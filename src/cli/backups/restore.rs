@@ -19,6 +19,7 @@ use crate::cli::{Global, Usage, lifecycle, message_effects, output, serve};
 use crate::messages::MessageEffects;
 use crate::node::Node;
 use crate::node::config::NodeConfig;
+use crate::tls::ClusterAuthority;
 use crate::wasm::compile::CompileLimits;
 
 /// Restore a backup into a running cluster, or begin a new cluster from it
@@ -184,7 +185,10 @@ pub async fn new_node(data_dir: &Path, name: &str) -> anyhow::Result<Node> {
     config.limits.module_bytes_max = 1 << 30;
     config.compile_seconds_max = CompileLimits::HIGHEST.seconds_max;
     config.compile_memory_bytes_max = CompileLimits::HIGHEST.memory_bytes_max;
-    Ok(Node::open_for_restore(config).await?)
+    let node = Node::open_for_restore(config).await?;
+    // Backups do not have the former cluster's authority.
+    ClusterAuthority::of(data_dir).create_if_missing()?;
+    Ok(node)
 }
 
 fn print_preview(global: &Global, plan: &RestorePlan, effects: &MessageEffects) -> anyhow::Result<()> {

@@ -1,28 +1,23 @@
 //! `statehouse auth`, `statehouse login` and `statehouse token`: begins to check who sends requests, and
 //! gives out tokens.
 
-use std::io::Write;
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::anonymous::Anonymous;
-use crate::access::ROOT;
+use crate::access::{self, ROOT};
 use crate::cli::input::password;
 use crate::cli::{Global, dev, duration, output};
 use crate::client::Client;
 use crate::error::Error;
 use crate::id::LogTime;
-use crate::node::Node;
 use crate::proto::v1::change_users_request::Change;
 use crate::proto::v1::{DisableUsers, EnableUsers, Token};
-use crate::time::Clock;
-
-/// How long the token of `serve --rescue-token` is valid.
-const RESCUE_TOKEN_TTL: Duration = Duration::from_hours(1);
 
 /// Begin or end to check who sends requests
 #[derive(Debug, Subcommand)]
@@ -53,6 +48,9 @@ pub enum Auth {
     /// Print whether requests are checked, and which user this client is
     #[command(after_help = "Examples:\n  statehouse auth status --json")]
     Status,
+    /// Print the authority in the token as PEM, for clients that need a file, such as curl and etcdctl
+    #[command(after_help = "Examples:\n  statehouse auth ca > ca.pem")]
+    Ca,
     /// Print or set the role and the limits of callers without a token
     #[command(after_help = "Examples:\n  \
         statehouse auth anonymous visitor\n  \
@@ -76,6 +74,7 @@ impl Auth {
                 changed(global, &client.change_users(Change::Enable(enable)).await?)
             }
             Auth::Disable => changed(global, &client.change_users(Change::Disable(DisableUsers {})).await?),
+            Auth::Ca => print_authority(global),
             Auth::Anonymous(anonymous) => anonymous.run(global, &client).await,
             Auth::Status => {
                 let (enabled, user) = client.who_am_i().await?;
@@ -92,6 +91,17 @@ impl Auth {
             }
         }
     }
+}
+
+fn print_authority(global: &Global) -> anyhow::Result<()> {
+    let authority = global.token_authority()?.context(
+        "the token carries no authority: set STATEHOUSE_TOKEN to a token of a cluster that makes its own \
+         certificates",
+    )?;
+    // 48 bytes make a line of 64 characters.
+    let lines = Vec::from_iter(authority.chunks(48).map(|bytes| BASE64_STANDARD.encode(bytes))).join("\n");
+    let pem = format!("-----BEGIN CERTIFICATE-----\n{lines}\n-----END CERTIFICATE-----");
+    global.print(json!({ "certificate": pem }), &pem)
 }
 
 /// Reports a change of users or roles, and the nodes that do not know it yet.
@@ -124,36 +134,6 @@ pub(super) async fn change_unless_own(
         Err(Error::Denied(_)) if client.who_am_i().await?.1.as_deref() == Some(name) => Ok(None),
         done => done.map(Some),
     }
-}
-
-/// Writes a token of an administrator to a file that only its owner can read: the way back after a lock-out.
-/// It gives nothing away, because the data directory of a node contains the secret that signs tokens.
-pub fn write_rescue_token(node: &Node, path: &Path) -> anyhow::Result<()> {
-    let rules = node.rules();
-    let administrators = rules.users.values().filter(|user| user.roles.iter().any(|role| role == ROOT));
-    let chosen = administrators.min_by_key(|user| user.name != ROOT).filter(|_| rules.settings.enabled);
-    let Some(user) = chosen.map(|user| &user.name) else {
-        output::notice("warning: --rescue-token writes no token, because users are not enabled");
-        return Ok(());
-    };
-    let expires_ms = Clock::start().now().wall_ms + RESCUE_TOKEN_TTL.as_millis() as u64;
-    let token = rules.issue_token(user, expires_ms, node.cluster()).map_err(anyhow::Error::msg)?;
-    let write = || {
-        let path = std::path::absolute(path)?;
-        // A temporary file has the mode 0600, and renaming it follows no link.
-        let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(&path))?;
-        writeln!(file, "{token}")?;
-        file.persist(&path)?;
-        std::io::Result::Ok(path)
-    };
-    let path =
-        write().with_context(|| format!("cannot write the file of --rescue-token, {}", path.display()))?;
-    output::notice(format_args!(
-        "warning: {} has a token of the administrator {user:?}, valid for an hour: set a password with it, \
-         and start the node without --rescue-token the next time",
-        path.display()
-    ));
-    Ok(())
 }
 
 /// Print a token for a user with a password
@@ -235,7 +215,12 @@ impl TokenCommand {
     }
 }
 
+/// Prints a token, which carries the same authority as the caller's.
 fn print(global: &Global, token: &Token) -> anyhow::Result<()> {
+    let text = match global.token_authority()? {
+        Some(authority) => access::with_authority(&token.token, &authority),
+        None => token.token.clone(),
+    };
     let expires = output::time(LogTime(token.expires_at_ms));
-    global.print(json!({ "token": token.token, "expires_at": expires }), &token.token)
+    global.print(json!({ "token": text, "expires_at": expires }), &text)
 }

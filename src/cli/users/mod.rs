@@ -1,5 +1,6 @@
 //! The commands `auth`, `user`, `role` and `issuer`: users, their roles and tokens, and end users.
 
+pub(super) mod admin_token;
 mod anonymous;
 pub(super) mod auth;
 mod end_users;

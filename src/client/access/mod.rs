@@ -54,7 +54,8 @@ pub use self::record::{
 pub use self::routes::Segment;
 pub use self::rules::{Rules, User, UserIdentity};
 pub use self::stranger_limits::{StrangerLimit, StrangerLimits};
-pub use self::token::{Claims, SECRET_BYTES};
+pub(crate) use self::token::without_authority;
+pub use self::token::{Claims, SECRET_BYTES, authority_of, enable, with_authority};
 pub use self::v1::binding_change::Action as BindingAction;
 pub use self::v1::{
     AnonymousAccess, ApplicationChange, ApplicationList, ApplicationPart, ApplicationRecord, Binding,

@@ -119,14 +119,15 @@ impl Service<http::Request<Body>> for Connection {
 }
 
 impl Client {
-    /// Sends this token with every request, for clusters with users.
+    /// Sends this token with every request, for clusters with users. The token of a closed cluster also
+    /// carries its authority, so the client then connects with TLS, and needs no file.
     ///
     /// # Errors
     /// `Invalid` for a text that is no token.
     pub fn with_token(self, token: &str) -> Result<Client, Error> {
-        let token = SentToken::new(token.trim(), u64::MAX)?;
-        let credentials = Credentials { renewal: None, token: Arc::new(ArcSwapOption::from_pointee(token)) };
-        Ok(Client { credentials, ..self })
+        let sent = SentToken::new(crate::access::without_authority(token.trim()), u64::MAX)?;
+        let credentials = Credentials { renewal: None, token: Arc::new(ArcSwapOption::from_pointee(sent)) };
+        Client { credentials, ..self }.with_authority_of(token)
     }
 
     /// Logs in before the first request, and again when the token expires or is revoked. In a cluster without

@@ -122,6 +122,21 @@ impl Client {
         }
     }
 
+    /// The certificate and the key of the cluster's authority, for a node that is about to join.
+    #[doc(hidden)]
+    pub async fn authority(&self) -> Result<v1::Authority, Error> {
+        if self.nodes.nodes.iter().any(|node| node.tls.is_none()) {
+            return Err(Error::Invalid(
+                "the key of a cluster's authority travels only with TLS: use the token in the file \
+                 `admin-token` of a node's data directory, and no address with `http://`"
+                    .into(),
+            ));
+        }
+
+        let call = |channel, message| async move { MembersClient::new(channel).get_authority(message).await };
+        self.call(RetryPolicy::Always, v1::GetAuthorityRequest {}, call).await
+    }
+
     /// How far a standby is behind. `None` for any other node.
     #[doc(hidden)]
     pub async fn standby(&self) -> Result<Option<v1::StandbyStatus>, Error> {

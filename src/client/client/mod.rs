@@ -58,6 +58,7 @@ pub use self::peer::{Dialer, Peer};
 pub use self::session::{AutoSession, Session, SessionOptions};
 pub use self::stream::{ApplyAnswers, ApplySender, QueryAnswers, QuerySender};
 pub use self::watch::ClientWatch;
+use crate::access;
 use crate::error::Error;
 use crate::id::{Digest, Index};
 use crate::machine::settings::Settings;
@@ -117,6 +118,9 @@ thread_safe!(Client: nodes, credentials, timeout, trace, leaders);
 #[derive(Default)]
 struct Nodes {
     nodes: Vec<Peer>,
+    /// The addresses and files as the program has given them.
+    addresses: Vec<String>,
+    files: TlsFiles,
     /// Position of the node that answered last.
     current: AtomicUsize,
     /// Whether the cluster is known to support idempotency keys.
@@ -185,21 +189,28 @@ impl Client {
         addresses: impl IntoIterator<Item = impl AsRef<str>>,
         tls: TlsFiles,
     ) -> Result<Client, Error> {
-        let mut dialer = Dialer::new(tls);
-        let nodes: Vec<Peer> = addresses
-            .into_iter()
-            .map(|address| dialer.peer(address.as_ref()))
-            .collect::<Result<_, Error>>()?;
-        if nodes.is_empty() {
-            return Err(Error::Invalid("no address of a node was given".into()));
-        }
+        let addresses = addresses.into_iter().map(|address| address.as_ref().to_owned()).collect();
         Ok(Client {
-            nodes: Arc::new(Nodes { nodes, ..Nodes::default() }),
+            nodes: Arc::new(Dialer::new(tls).nodes(addresses)?),
             credentials: Credentials::default(),
             timeout: TIMEOUT,
             trace: None,
             leaders: None,
         })
+    }
+
+    /// Connects with TLS to the nodes of the authority that `token` carries, without sending the token.
+    /// Changes nothing if the token has no authority, or the client has files of authorities.
+    #[doc(hidden)]
+    pub fn with_authority_of(self, token: &str) -> Result<Client, Error> {
+        let Some(authority) = access::authority_of(token)? else { return Ok(self) };
+        if !self.nodes.files.authorities.is_empty() {
+            return Ok(self);
+        }
+
+        let dialer = Dialer::trusting(&authority, self.nodes.files.clone())?;
+        let client = Client { nodes: Arc::new(dialer.nodes(self.nodes.addresses.clone())?), ..self };
+        Ok(if client.leaders.is_some() { client.with_leader_hints() } else { client })
     }
 
     /// Makes the client's requests part of a trace, which nodes continue. Requests on streams are not traced.

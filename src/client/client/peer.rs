@@ -10,7 +10,7 @@ use tonic::codegen::http::Uri;
 use tonic::transport::{Channel, Endpoint};
 
 use super::shared_stream::SharedStream;
-use super::{CONNECT_TIMEOUT, CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
+use super::{CONNECT_TIMEOUT, CONNECTION_WINDOW_BYTES, Nodes, STREAM_WINDOW_BYTES};
 use crate::address;
 use crate::error::Error;
 use crate::proto::{status, v1};
@@ -34,12 +34,30 @@ pub struct Dialer {
     /// Made when it is first needed, because reading the system's authorities takes a while.
     tls: Option<Arc<TlsClient>>,
     files: TlsFiles,
+    /// Whether addresses without a scheme use TLS.
+    is_secure: bool,
 }
 
 impl Dialer {
     /// With the files of a certificate or of authorities, addresses without a scheme use TLS.
     pub fn new(files: TlsFiles) -> Dialer {
-        Dialer { tls: None, files }
+        Dialer { tls: None, is_secure: !files.is_empty(), files }
+    }
+
+    /// Addresses without a scheme use TLS, and nodes need a certificate from `authority` (DER).
+    pub fn trusting(authority: &[u8], files: TlsFiles) -> Result<Dialer, Error> {
+        let tls = TlsClient::trusting(authority, files.clone(), PROTOCOLS)?;
+        Ok(Dialer { tls: Some(Arc::new(tls)), files, is_secure: true })
+    }
+
+    /// Creates the peers at `addresses`: at least one.
+    pub(super) fn nodes(mut self, addresses: Vec<String>) -> Result<Nodes, Error> {
+        let nodes: Vec<Peer> =
+            addresses.iter().map(|address| self.peer(address)).collect::<Result<_, _>>()?;
+        if nodes.is_empty() {
+            return Err(Error::Invalid("no address of a node was given".into()));
+        }
+        Ok(Nodes { nodes, addresses, files: self.files, ..Nodes::default() })
     }
 
     /// Creates the peer at `address`.
@@ -50,7 +68,7 @@ impl Dialer {
         let address = address::server(address).map_err(Error::Invalid)?;
         let (is_secure, address) = match address.split_once("://") {
             Some((scheme, rest)) => (scheme == "https", rest.to_owned()),
-            None => (!self.files.is_empty(), address),
+            None => (self.is_secure, address),
         };
         Peer::new(address, if is_secure { Some(self.tls()?) } else { None })
     }

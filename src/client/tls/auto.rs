@@ -1,9 +1,10 @@
 //! Makes the certificates of a cluster that has none: one authority for all nodes, and a certificate for
 //! each.
 //!
-//! The first node creates the authority. Its files are copied to the other nodes, which make their
-//! certificates with it.
+//! `statehouse init` creates the authority. A node that joins receives it from a member, and each node makes
+//! its own certificate with it.
 
+use std::fmt::Display;
 use std::fs::DirBuilder;
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
@@ -44,37 +45,107 @@ impl AutoTls {
     /// # Errors
     /// `FailedPrecondition` if there is no authority; `Invalid` if a file cannot be read or written.
     pub fn make(directory: &Path, node: &str, hosts: &[String], begins: bool) -> Result<AutoTls, Error> {
-        let failed = |subject: &str, why: &dyn std::fmt::Display| {
-            Error::Invalid(format!("--auto-tls: cannot {subject} in {}: {why}", directory.display()))
+        let authority = ClusterAuthority { directory: directory.to_owned() };
+        if begins {
+            authority.create_if_missing()?;
+        }
+        authority.issue(node, hosts)
+    }
+}
+
+const AUTHORITY_FILE: &str = "ca.pem";
+const AUTHORITY_KEY_FILE: &str = "ca-key.pem";
+const CERTIFICATE_FILE: &str = "node.pem";
+const KEY_FILE: &str = "node-key.pem";
+
+/// A node's copy of its cluster's authority, which may be missing.
+#[derive(Clone, Debug)]
+pub struct ClusterAuthority {
+    directory: PathBuf,
+}
+
+impl ClusterAuthority {
+    /// The copy in a data directory.
+    pub fn of(data_dir: &Path) -> ClusterAuthority {
+        ClusterAuthority { directory: data_dir.join("tls") }
+    }
+
+    pub fn exists(&self) -> bool {
+        self.directory.join(AUTHORITY_FILE).exists()
+    }
+
+    /// Whether the node has ever got a certificate from the authority. The other nodes then expect one.
+    pub fn is_in_use(&self) -> bool {
+        self.directory.join(CERTIFICATE_FILE).exists()
+    }
+
+    /// The certificates (DER) in the authority's file. The first one issues those of nodes.
+    pub fn certificates(&self) -> Result<Vec<Vec<u8>>, Error> {
+        let certificates = files::certificates(&self.directory.join(AUTHORITY_FILE))?;
+        Ok(certificates.iter().map(|certificate| certificate.to_vec()).collect())
+    }
+
+    /// Makes a new authority, unless there is one.
+    pub fn create_if_missing(&self) -> Result<(), Error> {
+        if self.exists() {
+            return Ok(());
+        }
+        let (certificate, key) = new_authority().map_err(|why| self.failed("make an authority", &why))?;
+        self.store(&certificate, &key)
+    }
+
+    /// Reads the certificate and the key (PEM).
+    pub fn read(&self) -> Result<(String, String), Error> {
+        let read = |name: &str| {
+            std::fs::read_to_string(self.directory.join(name))
+                .map_err(|why| self.failed(&format!("read {name}"), &why))
         };
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(directory)
-            .map_err(|why| failed("create files", &why))?;
+        Ok((read(AUTHORITY_FILE)?, read(AUTHORITY_KEY_FILE)?))
+    }
+
+    /// Stores the certificate and the key (PEM), durably.
+    pub fn store(&self, certificate: &str, key: &str) -> Result<(), Error> {
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.directory);
+        created.map_err(|why| self.failed("create files", &why))?;
+
+        // The certificate comes last, because the authority exists from then on.
+        self.write(AUTHORITY_KEY_FILE, key)?;
+        self.write(AUTHORITY_FILE, certificate)
+    }
+
+    /// Makes the certificate of a node that others reach as `hosts`. If the authority's key was put away, the
+    /// node's last certificate stays.
+    pub fn issue(&self, node: &str, hosts: &[String]) -> Result<AutoTls, Error> {
         let [authority, authority_key, certificate, key] =
-            ["ca.pem", "ca-key.pem", "node.pem", "node-key.pem"].map(|name| directory.join(name));
+            [AUTHORITY_FILE, AUTHORITY_KEY_FILE, CERTIFICATE_FILE, KEY_FILE]
+                .map(|name| self.directory.join(name));
         if !authority_key.exists() {
             if authority.exists() && certificate.exists() && key.exists() {
                 return Ok(AutoTls { certificate, key, authority });
             }
-            if !begins || authority.exists() {
-                return Err(Error::FailedPrecondition(format!(
-                    "--auto-tls: this node needs the authority of its cluster: copy `tls/ca.pem` and \
-                     `tls/ca-key.pem` from the data directory of another node to {}",
-                    directory.display()
-                )));
-            }
-            let (pem, key) = new_authority().map_err(|why| failed("make an authority", &why))?;
-            write(&authority_key, &key).map_err(|why| failed("write ca-key.pem", &why))?;
-            write(&authority, &pem).map_err(|why| failed("write ca.pem", &why))?;
+            return Err(Error::FailedPrecondition(format!(
+                "this node needs a certificate, and {} is missing: put the key of the cluster's authority \
+                 back",
+                authority_key.display()
+            )));
         }
-        let (issuer, issuer_key) = (files::certificates(&authority)?, files::private_key(&authority_key)?);
+
+        let issuer = files::certificates(&authority)?;
+        let issuer_key = files::private_key(&authority_key)?;
         let made = new_certificate(&issuer[0], &issuer_key, node, hosts);
-        let (pem, node_key) = made.map_err(|why| failed("use the authority", &why))?;
-        write(&key, &node_key).map_err(|why| failed("write node-key.pem", &why))?;
-        write(&certificate, &pem).map_err(|why| failed("write node.pem", &why))?;
+        let (pem, node_key) = made.map_err(|why| self.failed("use the authority", &why))?;
+
+        self.write(KEY_FILE, &node_key)?;
+        self.write(CERTIFICATE_FILE, &pem)?;
         Ok(AutoTls { certificate, key, authority })
+    }
+
+    fn write(&self, name: &str, text: &str) -> Result<(), Error> {
+        write(&self.directory.join(name), text).map_err(|why| self.failed(&format!("write {name}"), &why))
+    }
+
+    fn failed(&self, doing: &str, why: &dyn Display) -> Error {
+        Error::Invalid(format!("cannot {doing} in {}: {why}", self.directory.display()))
     }
 }
 

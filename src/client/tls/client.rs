@@ -31,7 +31,23 @@ impl TlsClient {
     /// # Errors
     /// `Invalid` names the file and the reason.
     pub fn new(files: TlsFiles, protocols: &'static [&'static str]) -> Result<TlsClient, Error> {
-        let make = move |contents: &TlsContents| config(contents, protocols, &[]);
+        let make = move |contents: &TlsContents| config(contents, roots(contents)?, protocols, &[]);
+        Ok(TlsClient { config: Reloaded::new(files, Box::new(make))? })
+    }
+
+    /// Like [`new`](TlsClient::new), but trusts only the authority with this certificate (DER).
+    pub(crate) fn trusting(
+        authority: &[u8],
+        files: TlsFiles,
+        protocols: &'static [&'static str],
+    ) -> Result<TlsClient, Error> {
+        let mut roots = RootCertStore::empty();
+        roots
+            .add(authority.into())
+            .map_err(|why| Error::Invalid(format!("the authority in the token cannot be used: {why}")))?;
+        let roots = Arc::new(roots);
+
+        let make = move |contents: &TlsContents| config(contents, roots.clone(), protocols, &[]);
         Ok(TlsClient { config: Reloaded::new(files, Box::new(make))? })
     }
 
@@ -40,7 +56,7 @@ impl TlsClient {
     pub fn for_peers(files: TlsFiles, names: Vec<String>) -> Result<TlsClient, Error> {
         let make = move |contents: &TlsContents| {
             contents.check_for_peer(&names)?;
-            config(contents, &[], &names)
+            config(contents, roots(contents)?, &[], &names)
         };
         Ok(TlsClient { config: Reloaded::new(files, Box::new(make))? })
     }
@@ -90,11 +106,20 @@ pub fn server_name(host: &str) -> Result<ServerName<'static>, TlsError> {
         .map_err(|_| TlsError(format!("{host:?} is not a name that a certificate can have")))
 }
 
-fn config(contents: &TlsContents, protocols: &[&str], names: &[String]) -> Result<ClientConfig, Error> {
-    let roots = match contents.roots.clone() {
-        Some(roots) => roots,
-        None => Arc::new(of_system()?),
-    };
+/// The authorities in the files, or else those of the system.
+fn roots(contents: &TlsContents) -> Result<Arc<RootCertStore>, Error> {
+    match &contents.roots {
+        Some(roots) => Ok(roots.clone()),
+        None => of_system().map(Arc::new),
+    }
+}
+
+fn config(
+    contents: &TlsContents,
+    roots: Arc<RootCertStore>,
+    protocols: &[&str],
+    names: &[String],
+) -> Result<ClientConfig, Error> {
     let library: Arc<dyn ServerCertVerifier> =
         WebPkiServerVerifier::builder_with_provider(roots, files::provider())
             .build()
@@ -142,8 +167,10 @@ fn describe(error: &io::Error) -> String {
     let remedy = match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
         Some(rustls::Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        )) => ": name the file of its authority (--ca)",
-        Some(rustls::Error::InvalidMessage(_)) => ": leave `https://` out",
+        )) => ": use a token of this cluster, or name the file of its authority (--ca)",
+        Some(rustls::Error::InvalidMessage(_)) => {
+            ": leave `https://` out, and the token or --ca of a closed cluster"
+        }
         Some(rustls::Error::AlertReceived(_)) if reason::rejects_certificate(error) => {
             ": name one that it accepts (--client-cert, --client-key)"
         }

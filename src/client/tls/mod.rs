@@ -31,13 +31,13 @@ mod tests;
 use std::path::PathBuf;
 
 #[cfg(feature = "server")]
-pub use self::auto::AutoTls;
+pub use self::auto::{AutoTls, ClusterAuthority};
 pub use self::client::{ClientStream, Rejection, TlsClient, server_name};
 pub use self::files::{KEY_AS_PATH, is_key_text};
 pub use self::files::{certificate_user, first_expiry};
 pub use self::reason::{TlsError, of as reason_of};
 pub use self::reload::TlsStatus;
-pub use self::server::{ClientCertificate, TlsServer, close_after};
+pub use self::server::{ClientCertificate, HANDSHAKE_RECORD, TlsServer, close_after};
 pub use self::server::{Expiry, RevocationCheck};
 
 /// Paths of the PEM files with which one end of a connection identifies itself and checks the other end.

@@ -22,6 +22,8 @@ use super::{TlsFiles, TlsStatus, files, reason};
 use crate::error::Error;
 use crate::time::Clock;
 
+/// The first byte of a connection with TLS: a record of the handshake.
+pub const HANDSHAKE_RECORD: u8 = 22;
 /// At most one failed handshake is logged in this time, so that strangers cannot fill a disk.
 const LOG_INTERVAL_MS: u64 = 1_000;
 /// How often an open connection in use is checked against the revocation lists.

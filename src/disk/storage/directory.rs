@@ -16,6 +16,9 @@
 //! D/hold         for how long this release has run, while the cluster's version is held
 //! D/standby      what a standby has copied from another cluster; from format 9 on
 //! D/ties         the machines whose replicas differ without a majority; from format 9 on
+//! D/founding     exists from `statehouse init` until the end of the node's first start
+//! D/tls/         the cluster's authority, and the node's certificate
+//! D/admin-token  the token of an administrator, on a node with TLS and users
 //! D/unfinished   exists during a recovery or a restore; says what to do if that is interrupted
 //! ```
 
@@ -47,6 +50,7 @@ const FORMAT_MAX: u32 = 10;
 /// The oldest format that this version reads. Opening such a directory raises it to [`FORMAT`].
 const FORMAT_MIN: u32 = 2;
 
+const FOUNDING_FILE: &str = "founding";
 const HOLD_FILE: &str = "hold";
 const IDENTITY_FILE: &str = "identity";
 const LOCK_FILE: &str = "LOCK";
@@ -58,8 +62,10 @@ const UNFINISHED_FILE: &str = "unfinished";
 const DATA_ENTRIES: [&str; 5] = ["log", "state", "modules", "snapshots", "age"];
 /// Entries that a new directory may have: those that a node writes before its identity, and those that file
 /// systems, file managers and version control put into empty directories.
-const HARMLESS_ENTRIES: [&str; 17] = [
+const HARMLESS_ENTRIES: [&str; 19] = [
     LOCK_FILE,
+    FOUNDING_FILE,
+    "founding.tmp",
     UNFINISHED_FILE,
     "unfinished.tmp",
     "identity.tmp",
@@ -369,6 +375,27 @@ impl Directory {
         self.identity =
             self.identity.take().map(|own| Identity { cluster, replica, contacts: Vec::new(), ..own });
         self.identity.clone().map_or(Ok(()), |identity| self.complete(identity))
+    }
+
+    /// Lets the first node that starts in this directory begin a new cluster.
+    #[doc(hidden)]
+    pub fn mark_founding(&self) -> Result<(), DirectoryError> {
+        checksummed_file::write(&self.root, FOUNDING_FILE, "the next start begins a new cluster")
+            .map_err(io_error(&self.root, "marking it"))
+    }
+
+    /// Whether a directory has the mark of [`mark_founding`](Self::mark_founding).
+    #[doc(hidden)]
+    pub fn is_founding(root: &Path) -> bool {
+        root.join(FOUNDING_FILE).exists()
+    }
+
+    /// Removes that mark, durably.
+    #[doc(hidden)]
+    pub fn end_founding(&self) -> Result<(), DirectoryError> {
+        remove_if_there(&self.root.join(FOUNDING_FILE))
+            .and_then(|()| sync_directory(&self.root))
+            .map_err(io_error(&self.root, "marking it"))
     }
 
     /// Keeps a node from starting until [`mark_finished`](Self::mark_finished), with `why` as its error.

@@ -22,12 +22,14 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{ConnectInfo, State};
-use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::http::request::Parts;
+use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
 pub use self::server::serve;
 pub use self::v1::ApiGuard;
+use super::local_clients::{Protocol, check_client};
 use super::socket::ClientInfo;
 use super::{ServiceContext, auth};
 use crate::error::Error;
@@ -48,13 +50,14 @@ pub fn routes(context: Arc<ServiceContext>) -> Router {
 async fn metrics(
     State(context): State<Arc<ServiceContext>>,
     ConnectInfo(client): ConnectInfo<ClientInfo>,
-    headers: HeaderMap,
+    request: Parts,
 ) -> Response {
     if client.lacks_certificate() {
         let why = "metrics are only for clients with a certificate: /healthz and /readyz are for all\n";
         return (StatusCode::FORBIDDEN, why).into_response();
     }
-    match auth::check_metrics(&context, &headers, &client) {
+    let admitted = check_client(&context, &request, Some(&client), Protocol::Metrics);
+    match admitted.and_then(|()| auth::check_metrics(&context, &request.headers, &client)) {
         Err(why @ Error::Unauthenticated(_)) => {
             let challenge = [(header::WWW_AUTHENTICATE, "Bearer")];
             return (StatusCode::UNAUTHORIZED, challenge, format!("{why}\n")).into_response();

@@ -10,6 +10,7 @@
 //! - `grpc`: the gRPC services; `commands`: the steps of commands and queries that they share with HTTP
 //! - `auth`: checks every request by users and roles; `audit`: writes requests to the audit log
 //! - `sites`: refuses requests of foreign web pages; `proxies`: the addresses of clients behind proxies
+//! - `local_clients`: the clients that a node without users serves
 //! - `unsent`: counts the responses that strangers have yet to take
 //! - `in_flight`: runs many requests of one stream at once; `watch_set`: the watches of one stream; `ending`:
 //!   ends streams with an error when the server stops
@@ -32,6 +33,7 @@ mod grpc;
 mod http;
 mod in_flight;
 mod live;
+mod local_clients;
 mod proxies;
 mod readiness;
 mod sites;
@@ -61,9 +63,11 @@ use self::connection::Protocols;
 use self::ending::UntilStop;
 use self::grpc::health::NodeHealth;
 use self::http::dev_login::DevLogin;
+use self::local_clients::{Hosts, is_loopback};
 use self::proxies::TrustedProxies;
 use self::sites::{SiteGuard, Sites};
 pub use self::sites::{parse_host, parse_origin};
+use self::socket::PortTls;
 use crate::access::v1::account_server::AccountServer;
 use crate::access::v1::applications_server::ApplicationsServer;
 use crate::access::v1::end_users_server::EndUsersServer;
@@ -139,6 +143,11 @@ struct ServiceContext {
     has_tls: bool,
     /// Whether clients need a certificate.
     requires_certificates: bool,
+    /// Whether other computers are served also without users or client certificates.
+    is_insecure: bool,
+    /// Whether a port for clients listens beyond loopback.
+    is_exposed: bool,
+    hosts: Hosts,
     audit: Option<Arc<AuditLog>>,
     stop: watch::Receiver<bool>,
     /// Whether the machines here are open, and the one behind the etcd API answers.
@@ -222,8 +231,10 @@ pub struct Server {
     public: Option<Port>,
     /// The port, and the name of the machine that answers on it.
     etcd: Option<(Port, String)>,
-    /// The origins and hosts that the etcd port accepts.
+    /// The origins that the etcd port accepts.
     sites: Sites,
+    hosts: Hosts,
+    is_insecure: bool,
     proxies: TrustedProxies,
     /// The clients that the HTTP API serves.
     http_guard: http::ApiGuard,
@@ -236,7 +247,7 @@ pub struct Server {
 /// A bound socket, with TLS if the node has a certificate.
 struct Port {
     listener: TcpListener,
-    tls: Option<Arc<TlsServer>>,
+    tls: Option<PortTls>,
     /// Whether it may face the internet.
     is_public: bool,
 }
@@ -254,7 +265,8 @@ impl Port {
             let text = format!("cannot listen on {address} ({subject}): {e}; choose another address");
             Error::FailedPrecondition(text)
         })?;
-        Ok(Port { listener, tls: tls.map(Arc::new), is_public: false })
+        let tls = tls.map(|server| PortTls { server: Arc::new(server), is_optional: false });
+        Ok(Port { listener, tls, is_public: false })
     }
 
     fn address(&self) -> Result<SocketAddr, Error> {
@@ -304,13 +316,15 @@ impl Server {
             http: http.as_ref().map(Port::address).transpose()?,
             etcd: etcd.as_ref().map(|(port, _)| port.address()).transpose()?,
         };
-        let http_guard = http::ApiGuard { sites: Sites::of_http(listen), is_public: false };
+        let http_guard = http::ApiGuard { sites: Sites::default() };
         Ok(Server {
             client,
             http,
             public: None,
             etcd,
-            sites: Sites::of_gateway(listen),
+            sites: Sites::default(),
+            hosts: Hosts::of(listen),
+            is_insecure: false,
             proxies: TrustedProxies::default(),
             http_guard,
             dev_login: None,
@@ -319,30 +333,48 @@ impl Server {
         })
     }
 
-    /// Accepts requests to etcd's JSON gateway from the web pages of `origins`, and under the names `hosts`.
+    /// Opens the node to everybody who reaches it: it may listen beyond loopback without TLS, and serves
+    /// other computers while its cluster has no users. A node with a certificate also talks to nodes without
+    /// one.
+    #[must_use]
+    pub fn insecure(self) -> Server {
+        Server { is_insecure: true, ..self }
+    }
+
+    /// Lets the ports for clients take connections with TLS besides plain ones, so that clients can change
+    /// over.
     ///
     /// # Errors
-    /// `Invalid` for a text that is no origin or no host name.
+    /// `Invalid` names the file that cannot be used.
     #[doc(hidden)]
-    pub fn with_gateway_sites(mut self, origins: &[String], hosts: &[String]) -> Result<Server, Error> {
-        self.sites.add(origins, hosts).map_err(Error::Invalid)?;
+    pub fn with_optional_tls(mut self, files: &TlsFiles) -> Result<Server, Error> {
+        let etcd = self.etcd.as_mut().map(|(port, _)| port);
+        for port in [Some(&mut self.client), self.http.as_mut(), etcd].into_iter().flatten() {
+            let server = TlsServer::new(files.clone(), &["h2", "http/1.1"], ClientCertificate::Optional)?;
+            port.tls = Some(PortTls { server: Arc::new(server), is_optional: true });
+        }
         Ok(self)
     }
 
-    /// Accepts requests to the HTTP API from the web pages of `origins`. With `is_public`, it serves other
-    /// computers also without users, under the names `hosts`.
+    /// Accepts requests from web pages: to the HTTP API from those of `http`, and to etcd's JSON gateway from
+    /// those of `etcd`.
     ///
     /// # Errors
-    /// `Invalid` for a text that is no origin or no host name.
+    /// `Invalid` for a text that is no origin.
     #[doc(hidden)]
-    pub fn with_http_access(
-        mut self,
-        origins: &[String],
-        hosts: &[String],
-        is_public: bool,
-    ) -> Result<Server, Error> {
-        self.http_guard.sites.add(origins, hosts).map_err(Error::Invalid)?;
-        self.http_guard.is_public = is_public;
+    pub fn with_origins(mut self, http: &[String], etcd: &[String]) -> Result<Server, Error> {
+        self.http_guard.sites = Sites::parse(http).map_err(Error::Invalid)?;
+        self.sites = Sites::parse(etcd).map_err(Error::Invalid)?;
+        Ok(self)
+    }
+
+    /// Lets an [`insecure`](Server::insecure) node serve HTTP under these names too.
+    ///
+    /// # Errors
+    /// `Invalid` for a text that is no host name.
+    #[doc(hidden)]
+    pub fn with_hosts(mut self, hosts: &[String]) -> Result<Server, Error> {
+        self.hosts.add(hosts).map_err(Error::Invalid)?;
         Ok(self)
     }
 
@@ -403,9 +435,19 @@ impl Server {
         self.etcd.as_ref().map(|(_, machine)| machine.as_str())
     }
 
-    /// Whether clients connect with TLS.
+    /// Whether all clients connect with TLS.
     pub(crate) fn has_tls(&self) -> bool {
-        self.client.tls.is_some()
+        self.client.tls.as_ref().is_some_and(|tls| !tls.is_optional)
+    }
+
+    pub(crate) fn is_insecure(&self) -> bool {
+        self.is_insecure
+    }
+
+    /// The address of a port for clients that listens beyond loopback, if there is one.
+    pub(crate) fn exposed_address(&self) -> Option<SocketAddr> {
+        let Addresses { client, http, etcd } = self.addresses;
+        [Some(client), http, etcd].into_iter().flatten().find(|address| !is_loopback(address.ip()))
     }
 
     /// Starts to serve `node`. Requests run on the tokio runtime of the caller.
@@ -432,7 +474,9 @@ impl Server {
             self.public.as_ref(),
             self.etcd.as_ref().map(|(port, _)| port),
         ];
-        ports.into_iter().filter_map(|port| port?.tls.clone()).for_each(|tls| node.monitor_tls(tls));
+        ports.into_iter().filter_map(|port| port?.tls.clone()).for_each(|tls| node.monitor_tls(tls.server));
+        let has_tls = self.has_tls();
+        let is_exposed = self.exposed_address().is_some();
         let (stop, stopping) = watch::channel(false);
         let (answers, machines_answer) = watch::channel(false);
         let ready = machines_answer.clone();
@@ -445,8 +489,11 @@ impl Server {
             passwords: Passwords::new(),
             proxies: self.proxies,
             dev_login,
-            has_tls: self.client.tls.is_some(),
-            requires_certificates: self.client.tls.as_ref().is_some_and(|tls| tls.has_authorities()),
+            has_tls,
+            requires_certificates: self.client.tls.as_ref().is_some_and(|tls| tls.server.has_authorities()),
+            is_insecure: self.is_insecure,
+            is_exposed,
+            hosts: self.hosts,
             audit: self.audit,
             stop: stopping,
             machines_answer,

@@ -2,11 +2,10 @@
 //! certificate and reach ports in the visitor's network.
 //!
 //! Browsers name the page in the header `Origin` of every POST. The gRPC ports serve no pages, so every
-//! origin is foreign unless it is configured. The header `Host` is a second line of defense against a site
-//! that points its own name at a node (DNS rebinding). The guards of the HTTP port use the same checks.
+//! origin is foreign unless it is configured. The guards of the HTTP port use the same checks.
 //!
-//! Promises: a refused request reaches no service; gRPC over HTTP/2 always passes, because a page cannot send
-//! it without the server's consent (CORS); only configured origins get that consent.
+//! Promises: a refused request reaches no service; gRPC over HTTP/2 has no origin to check, because a page
+//! cannot send it without the server's consent (CORS); only configured origins get that consent.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -23,20 +22,17 @@ use tonic::codegen::http::uri::Authority;
 use tonic::codegen::http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 
 use super::ServiceContext;
+use super::local_clients::{Protocol, check_client, is_local_host};
 use super::socket::ClientInfo;
-use crate::config::Listen;
+use crate::error::Error;
+use crate::proto::status;
 
 /// Allows every origin, or every host.
-const ANY: &str = "*";
+pub const ANY: &str = "*";
 /// Maximum length of a host name in DNS.
 const HOST_BYTES_MAX: usize = 253;
-/// Endings of names that no public site can have: those of this computer and of Kubernetes' services.
-const PRIVATE_SUFFIXES: [&str; 3] = [".localhost", ".svc", ".cluster.local"];
 /// Schemes that no page has as its origin.
 const PAGELESS_SCHEMES: [&str; 4] = ["file", "ftp", "ws", "wss"];
-/// Headers by which proxies show that they act for another client.
-const PROXY_HEADERS: [&str; 6] =
-    ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip"];
 
 /// Parses the origin of web pages into the spelling of browsers. The first label of its host can have a `*`.
 ///
@@ -110,7 +106,7 @@ fn normalized(host: &str) -> String {
     host.trim_end_matches('.').to_ascii_lowercase()
 }
 
-fn is_ip_address(host: &str) -> bool {
+pub fn is_ip_address(host: &str) -> bool {
     host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
 }
 
@@ -144,70 +140,17 @@ pub fn is_same_origin(request: &Parts) -> bool {
     }
 }
 
-/// Checks that a request comes from this computer and is addressed to it. The error says how it differs.
-pub fn check_local(request: &Parts, client: Option<IpAddr>) -> Result<(), String> {
-    match client {
-        Some(address) if is_loopback(address) => {}
-        Some(address) => return Err(format!("comes from {address}")),
-        None => return Err("comes from an unknown address".into()),
-    }
-    // Browsers do not use HTTP/1.0, but some proxies that add no header do.
-    if request.version < Version::HTTP_11
-        || PROXY_HEADERS.iter().any(|name| request.headers.contains_key(*name))
-    {
-        return Err("comes through a proxy".into());
-    }
-    // Any other name may belong to a site that has pointed it at this computer (DNS rebinding).
-    let host = addressee(request);
-    if is_local_host(host) { Ok(()) } else { Err(format!("is addressed to {host:?}")) }
-}
-
-/// Whether an address belongs to the loopback interface.
-pub fn is_loopback(address: IpAddr) -> bool {
-    address.to_canonical().is_loopback()
-}
-
-/// Whether `HOST` or `HOST:PORT` can only mean this computer.
-pub fn is_local_host(address: &str) -> bool {
-    address.parse::<Authority>().is_ok_and(|authority| {
-        let name = authority.host();
-        name.eq_ignore_ascii_case("localhost") || name.trim_matches(['[', ']']).parse().is_ok_and(is_loopback)
-    })
-}
-
-/// The origins and hosts that a port accepts. The default accepts no origin.
+/// The origins that a port accepts. The default accepts none.
 #[derive(Clone, Default)]
 pub struct Sites {
     /// As [`parse_origin`] returns them.
     pub origins: Vec<String>,
-    /// As [`parse_host`] returns them.
-    pub hosts: Vec<String>,
 }
 
 impl Sites {
-    /// Accepts the names that a node listens on and advertises for etcd's API.
-    pub fn of_gateway(listen: &Listen) -> Sites {
-        let urls = listen.etcd_advertise.iter().map(|url| url.split_once("://").map_or(&**url, |url| url.1));
-        let others = listen.advertise.iter().chain(listen.etcd.as_ref().map(|etcd| &etcd.address));
-        let hosts = urls.chain(others.map(String::as_str)).filter_map(host_of).collect();
-        Sites { origins: Vec::new(), hosts }
-    }
-
-    /// Accepts the names that a node listens on and advertises for its HTTP port.
-    pub fn of_http(listen: &Listen) -> Sites {
-        let hosts = listen.advertise.iter().chain(&listen.http).filter_map(|address| host_of(address));
-        Sites { origins: Vec::new(), hosts: hosts.collect() }
-    }
-
-    /// Accepts more origins and hosts. The error names a text that is neither.
-    pub fn add(&mut self, origins: &[String], hosts: &[String]) -> Result<(), String> {
-        for origin in origins {
-            self.origins.push(parse_origin(origin)?);
-        }
-        for host in hosts {
-            self.hosts.push(parse_host(host)?);
-        }
-        Ok(())
+    /// The error names a text that is no origin.
+    pub fn parse(origins: &[String]) -> Result<Sites, String> {
+        Ok(Sites { origins: origins.iter().map(|origin| parse_origin(origin)).collect::<Result<_, _>>()? })
     }
 
     /// Whether the pages of an origin may send requests.
@@ -223,17 +166,9 @@ impl Sites {
             .iter()
             .any(|allowed| if allowed == ANY { is_local } else { matches_origin(allowed, origin) })
     }
-
-    /// Whether requests may be addressed to `HOST` or `HOST:PORT`.
-    pub fn allows_host(&self, address: &str) -> bool {
-        let host = host_of(address).unwrap_or_default();
-        let is_private = !host.contains('.') || PRIVATE_SUFFIXES.iter().any(|suffix| host.ends_with(suffix));
-        !host.is_empty() && (is_private || is_ip_address(&host))
-            || self.hosts.iter().any(|allowed| allowed == ANY || *allowed == host)
-    }
 }
 
-/// The services of a port, behind the checks of origin and host.
+/// The services of a port, behind the checks of the origin and the client.
 #[derive(Clone)]
 pub struct SiteGuard<S> {
     pub service: S,
@@ -242,41 +177,44 @@ pub struct SiteGuard<S> {
 }
 
 impl<S> SiteGuard<S> {
-    /// Checks a request. The error has the reason and the remedy.
-    fn check(&self, request: &Request<Body>) -> Result<(), String> {
-        let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
-        if let Some(origin) = request.headers().get(header::ORIGIN)
-            && !self.sites.allows_origin(origin)
-        {
-            return Err(format!(
-                "the request comes from a web page of {:?}: only origins in `--etcd-origins` may use etcd's \
-                 API",
-                text(origin)
-            ));
+    /// Checks a request. A refusal is written to the audit log.
+    fn check(&self, request: &Parts, protocol: Protocol) -> Result<(), Error> {
+        let client = request.extensions.get::<ClientInfo>();
+        // The gateway has only its probes for GET.
+        let is_probe = request.method == Method::GET || request.uri.path().starts_with("/grpc.health.");
+        let checked = match request.headers.get(header::ORIGIN) {
+            Some(origin) if protocol == Protocol::Http && !self.sites.allows_origin(origin) => {
+                Err(Error::Denied(format!(
+                    "the request comes from a web page of {:?}: only origins in `--etcd-origins` may use \
+                     etcd's API",
+                    String::from_utf8_lossy(origin.as_bytes())
+                )))
+            }
+            _ if is_probe => Ok(()),
+            _ => check_client(&self.context, request, client, protocol),
+        };
+
+        if let (Err(Error::Denied(_)), Some(log)) = (&checked, &self.context.audit) {
+            log.entry(request.uri.path(), true, client).of_stranger().finish(Code::PermissionDenied);
         }
-        // A site that rebinds its name fails the TLS handshake, and has no token. Probes only use GET.
-        if self.context.has_tls || self.context.node.has_rules() || request.method() == Method::GET {
-            return Ok(());
-        }
-        match request.headers().get(header::HOST).map(text) {
-            Some(host) if !self.sites.allows_host(&host) => Err(format!(
-                "the request is addressed to {host:?}, which is not a name of this node: add it to \
-                 `--etcd-hosts`, or use TLS or users"
-            )),
-            _ => Ok(()),
-        }
+        checked
     }
 
-    /// Answers a refused request in the format of etcd's gateway, and writes it to the audit log.
-    fn refuse(&self, request: &Request<Body>, why: &str) -> Response<Body> {
-        if let Some(log) = &self.context.audit {
-            let client = request.extensions().get::<ClientInfo>();
-            log.entry(request.uri().path(), true, client).of_stranger().finish(Code::PermissionDenied);
+    /// Answers a refused request in its protocol: gRPC, or that of etcd's gateway.
+    fn refuse(why: &Error, protocol: Protocol) -> Response<Body> {
+        let status = status::to_status(why);
+        if protocol == Protocol::Grpc {
+            return status.into_http();
         }
+
         let message = format!("statehouse: {why}");
-        let body = serde_json::json!({ "code": Code::PermissionDenied as i32, "message": message });
+        let body = serde_json::json!({ "code": status.code() as i32, "message": message });
         let mut response = Response::new(Body::new(body.to_string()));
-        *response.status_mut() = StatusCode::FORBIDDEN;
+        *response.status_mut() = if matches!(why, Error::Denied(_)) {
+            StatusCode::FORBIDDEN
+        } else {
+            StatusCode::SERVICE_UNAVAILABLE
+        };
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         response
     }
@@ -295,15 +233,16 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        if request.version() == Version::HTTP_2 && is_grpc(&request) {
-            return Either::Left(self.service.call(request));
+        let is_program = request.version() == Version::HTTP_2 && is_grpc(&request);
+        let protocol = if is_program { Protocol::Grpc } else { Protocol::Http };
+        let (head, body) = request.into_parts();
+        if let Err(why) = self.check(&head, protocol) {
+            return Either::Right(Box::pin(ready(Ok(Self::refuse(&why, protocol)))));
         }
-        if let Err(why) = self.check(&request) {
-            return Either::Right(Box::pin(ready(Ok(self.refuse(&request, &why)))));
-        }
-        let Some(origin) = request.headers().get(header::ORIGIN).cloned() else {
-            return Either::Left(self.service.call(request));
-        };
+
+        let origin = if is_program { None } else { head.headers.get(header::ORIGIN).cloned() };
+        let request = Request::from_parts(head, body);
+        let Some(origin) = origin else { return Either::Left(self.service.call(request)) };
         let response = self.service.call(request);
         Either::Right(Box::pin(response.map(|Ok(response)| Ok(with_consent(response, origin)))))
     }
@@ -348,30 +287,5 @@ mod tests {
         {
             assert!(parse_origin(text).is_err(), "{text}");
         }
-    }
-
-    #[test]
-    fn only_loopback_clients_are_local() {
-        let (request, ()) =
-            axum::http::Request::post("/").header("host", "localhost").body(()).unwrap().into_parts();
-        for address in ["127.0.0.1", "::1", "::ffff:127.0.0.1"] {
-            assert_eq!(check_local(&request, address.parse().ok()), Ok(()));
-        }
-        for address in ["192.0.2.7", "2001:db8::7", "::ffff:192.0.2.7"] {
-            assert_eq!(check_local(&request, address.parse().ok()), Err(format!("comes from {address}")));
-        }
-        assert!(check_local(&request, None).is_err());
-    }
-
-    #[test]
-    fn only_public_names_have_to_be_configured() {
-        let sites = Sites { origins: Vec::new(), hosts: vec![parse_host("Etcd.example.com.").unwrap()] };
-        for host in ["10.0.0.1:1", "[::1]:1", "localhost", "etcd:1", "etcd.ns.svc:1", "ETCD.example.com.:1"] {
-            assert!(sites.allows_host(host), "{host}");
-        }
-        for host in ["", "a b", "example.com", "127.0.0.1.example.com", "localhost.example.com:1"] {
-            assert!(!sites.allows_host(host), "{host}");
-        }
-        assert!(parse_host("a.example:2379").is_err() && parse_host("http://a").is_err());
     }
 }

@@ -3,8 +3,8 @@
 //! The handshake begins when the connection is first read or written, so it runs on the task of the
 //! connection and never holds up others.
 //!
-//! Promises: on a port with TLS nothing is processed that came without it; a client that tries gets an answer
-//! that says so, in its own protocol.
+//! Promises: on a port that needs TLS nothing is processed that came without it; a client that tries gets an
+//! answer that says so, in its own protocol.
 
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
@@ -20,16 +20,27 @@ use tokio::time::Sleep;
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{FallibleAccept, TlsAcceptor};
 
-use crate::tls::{self, Expiry, RevocationCheck, TlsServer};
+use crate::tls::{self, Expiry, HANDSHAKE_RECORD, RevocationCheck, TlsServer};
 
 /// Time limit of a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for the requests of a connection to end after its client's certificate has expired.
 pub const EXPIRY_GRACE: Duration = Duration::from_secs(5);
-/// The first byte of a connection with TLS: a record of the handshake.
-const HANDSHAKE_RECORD: u8 = 22;
 /// Why a request without TLS is refused.
 const NEEDS_TLS: &str = "this port needs TLS: use https://";
+
+/// The TLS of a port.
+#[derive(Clone)]
+pub struct PortTls {
+    pub server: Arc<TlsServer>,
+    /// Whether clients without TLS are served too.
+    pub is_optional: bool,
+}
+
+/// A connection after its handshake, if it has one.
+trait Duplex: AsyncRead + AsyncWrite + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Duplex for S {}
 
 /// The connection of a client.
 pub enum ClientSocket {
@@ -84,6 +95,7 @@ impl ClientInfo {
 pub struct SecureSocket {
     phase: Phase,
     server: Arc<TlsServer>,
+    is_optional: bool,
     client: Option<SocketAddr>,
     certificate: Arc<SetOnce<VerifiedCertificate>>,
     timeout: Pin<Box<Sleep>>,
@@ -95,20 +107,23 @@ enum Phase {
     Accepted(TcpStream),
     Handshake(FallibleAccept<TcpStream>),
     Open(TlsStream<TcpStream>),
+    /// The client does without TLS, and may.
+    Plain(TcpStream),
     Ended,
 }
 
 impl ClientSocket {
     /// Wraps a connection from which nothing was read yet, and turns Nagle's algorithm off.
-    pub fn new(stream: TcpStream, tls: Option<&Arc<TlsServer>>) -> ClientSocket {
+    pub fn new(stream: TcpStream, tls: Option<&PortTls>) -> ClientSocket {
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "cannot set TCP_NODELAY");
         }
-        let Some(server) = tls else { return ClientSocket::Plain(stream) };
+        let Some(tls) = tls else { return ClientSocket::Plain(stream) };
         ClientSocket::Secure(Box::new(SecureSocket {
             client: stream.peer_addr().ok(),
             phase: Phase::Accepted(stream),
-            server: server.clone(),
+            server: tls.server.clone(),
+            is_optional: tls.is_optional,
             certificate: Arc::default(),
             timeout: Box::pin(tokio::time::sleep(HANDSHAKE_TIMEOUT)),
             revocation: None,
@@ -138,8 +153,8 @@ impl ClientSocket {
 
 impl SecureSocket {
     /// Completes the handshake, unless that is done.
-    fn poll_open(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut TlsStream<TcpStream>>>> {
-        if !matches!(self.phase, Phase::Open(_)) {
+    fn poll_open(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut dyn Duplex>>> {
+        if !matches!(self.phase, Phase::Open(_) | Phase::Plain(_)) {
             let opened = match self.poll_handshake(context) {
                 Poll::Pending if self.timeout.as_mut().poll(context).is_ready() => {
                     Err(io::Error::new(io::ErrorKind::TimedOut, "the client did not complete the handshake"))
@@ -148,7 +163,7 @@ impl SecureSocket {
                 Poll::Ready(opened) => opened,
             };
             self.phase = match opened {
-                Ok(stream) => {
+                Ok(Phase::Open(stream)) => {
                     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
                     if let Some(own) = certificates.first() {
                         let user = tls::certificate_user(own).filter(|name| !name.is_empty()).map(Arc::from);
@@ -160,6 +175,7 @@ impl SecureSocket {
                     self.revocation = self.server.revocation_check(stream.get_ref().1);
                     Phase::Open(stream)
                 }
+                Ok(plain) => plain,
                 Err(error) => {
                     self.phase = Phase::Ended;
                     if error.kind() != io::ErrorKind::UnexpectedEof {
@@ -171,13 +187,21 @@ impl SecureSocket {
             };
         }
         self.revocation.as_mut().map_or(Ok(()), RevocationCheck::run)?;
-        match &mut self.phase {
-            Phase::Open(stream) => Poll::Ready(Ok(Pin::new(stream))),
-            _ => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
-        }
+        Poll::Ready(self.stream().ok_or_else(|| io::ErrorKind::NotConnected.into()))
     }
 
-    fn poll_handshake(&mut self, context: &mut Context<'_>) -> Poll<io::Result<TlsStream<TcpStream>>> {
+    /// The connection, once it is open.
+    fn stream(&mut self) -> Option<Pin<&mut dyn Duplex>> {
+        let stream: &mut dyn Duplex = match &mut self.phase {
+            Phase::Open(stream) => stream,
+            Phase::Plain(stream) => stream,
+            _ => return None,
+        };
+        Some(Pin::new(stream))
+    }
+
+    /// Returns the phase after the handshake.
+    fn poll_handshake(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Phase>> {
         if let Phase::Accepted(stream) = &self.phase {
             let mut begin = [0; 4];
             if ready!(stream.poll_peek(context, &mut ReadBuf::new(&mut begin)))? == 0 {
@@ -188,6 +212,9 @@ impl SecureSocket {
                 return Poll::Ready(Err(io::ErrorKind::NotConnected.into()));
             };
             if begin[0] != HANDSHAKE_RECORD {
+                if self.is_optional {
+                    return Poll::Ready(Ok(Phase::Plain(stream)));
+                }
                 tls::close_after(stream, refusal(&begin));
                 let error = io::Error::new(io::ErrorKind::InvalidData, "the client does not use TLS");
                 return Poll::Ready(Err(error));
@@ -198,7 +225,7 @@ impl SecureSocket {
         match &mut self.phase {
             Phase::Handshake(handshake) => {
                 let accepted = ready!(Pin::new(handshake).poll(context));
-                Poll::Ready(accepted.map_err(|(error, stream)| {
+                Poll::Ready(accepted.map(Phase::Open).map_err(|(error, stream)| {
                     // The client learns the reason.
                     tls::close_after(stream, Vec::new());
                     error
@@ -291,10 +318,10 @@ impl AsyncWrite for ClientSocket {
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut *self {
             ClientSocket::Plain(stream) => Pin::new(stream).poll_shutdown(context),
-            ClientSocket::Secure(socket) => match &mut socket.phase {
-                Phase::Open(stream) => Pin::new(stream).poll_shutdown(context),
+            ClientSocket::Secure(socket) => match socket.stream() {
+                Some(stream) => stream.poll_shutdown(context),
                 // There is no connection to end.
-                _ => Poll::Ready(Ok(())),
+                None => Poll::Ready(Ok(())),
             },
         }
     }

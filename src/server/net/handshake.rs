@@ -317,7 +317,9 @@ pub(super) async fn greet(
     let frame = socket.frame().await.map_err(|error| match error {
         ConnectionError::Frame(FrameError::TooLong { bytes, .. }) if bytes & 0xffff == TLS_ALERT => {
             ConnectionError::Tls(
-                "it uses TLS for nodes, and this one does not: give this one --peer-ca".into(),
+                "it uses TLS for nodes, and this one does not: give this one --join and a token of the \
+                 cluster, or --peer-ca"
+                    .into(),
             )
         }
         error => error,

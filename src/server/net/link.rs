@@ -15,7 +15,6 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
@@ -27,7 +26,6 @@ use super::rpc::{ENVELOPE_BYTES, InFlightLimits, RpcError};
 use super::send_queue::{LastReceived, Outgoing, SendQueue};
 use super::socket::{ConnectionError, Socket};
 use super::stream::PeerStream;
-use crate::address;
 use crate::id::{ClusterVersion, GroupId, NodeId};
 use crate::raft::message::PeerMessage;
 use crate::time;
@@ -332,8 +330,7 @@ pub(super) async fn connect(
 ) -> Result<(Socket, HelloResponse), ConnectError> {
     let timeout = Duration::from_millis(context.config.connect_timeout_ms);
     let connecting = async {
-        let stream = TcpStream::connect(address).await.map_err(ConnectionError::NotConnected)?;
-        let stream = PeerStream::connect(stream, context.tls.as_ref(), address::host(address)).await?;
+        let stream = PeerStream::connect(address, context.tls.as_ref()).await?;
         let mut socket = Socket::new(stream, PAYLOAD_BYTES_MAX);
         let welcome =
             handshake::greet(&mut socket, &context.me(), &context.advertised, to, purpose, timeout).await?;

@@ -154,12 +154,15 @@ pub enum AdmissionError {
 struct TlsEnds {
     client: TlsClient,
     server: TlsServer,
+    /// Whether nodes without TLS are accepted and reached too, as while a cluster is closed node by node.
+    is_optional: bool,
 }
 
 /// State that all connections share.
 struct Context {
     config: NetConfig,
     tls: Option<TlsEnds>,
+    is_insecure: bool,
     me: Identity,
     advertised: String,
     age: AtomicU64,
@@ -200,12 +203,22 @@ pub struct Net {
 impl Net {
     /// Binds the address and starts to accept connections. No address of another node is known yet.
     pub async fn start(config: NetConfig, host: Arc<dyn PeerHandler>) -> Result<Net, Error> {
+        Net::start_with(config, host, false).await
+    }
+
+    /// Like [`start`](Net::start). An insecure node also talks to nodes without TLS.
+    pub(crate) async fn start_with(
+        config: NetConfig,
+        host: Arc<dyn PeerHandler>,
+        is_insecure: bool,
+    ) -> Result<Net, Error> {
         config.check()?;
         let tls = match config.tls.clone() {
             None => None,
             Some(files) => Some(TlsEnds {
                 client: TlsClient::for_peers(files.clone(), config.peer_names.clone())?,
                 server: TlsServer::for_peers(files, config.peer_names.clone())?,
+                is_optional: is_insecure,
             }),
         };
         let (listener, address) = bind(&config.listen).await?;
@@ -222,6 +235,7 @@ impl Net {
             age: AtomicU64::new(config.age),
             config,
             tls,
+            is_insecure,
             me,
             advertised,
             host,
@@ -280,6 +294,11 @@ impl Net {
         self.context.tls.iter().flat_map(|ends| [ends.server.status(), ends.client.status()]).collect()
     }
 
+    /// Whether the operator has opened this node to nodes that prove nothing.
+    pub(crate) fn is_insecure(&self) -> bool {
+        self.context.is_insecure
+    }
+
     /// The address that this node listens on.
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -321,9 +340,11 @@ impl Net {
         };
         match link::connect(&self.context, node, address, Purpose::Bulk).await {
             Ok(_) | Err(ConnectError::Refused(HandshakeRefusal::Busy(_))) => Ok(()),
-            Err(ConnectError::Trouble(why @ ConnectionError::Tls(_))) => Err(Error::FailedPrecondition(
-                format!("this node cannot connect to node {node} at {address}: {why}"),
-            )),
+            Err(ConnectError::Trouble(why @ (ConnectionError::Tls(_) | ConnectionError::NoTls))) => {
+                Err(Error::FailedPrecondition(format!(
+                    "this node cannot connect to node {node} at {address}: {why}"
+                )))
+            }
             Err(ConnectError::Trouble(why)) => Err(Error::Unavailable(failed(&why))),
             Err(why) => Err(Error::FailedPrecondition(failed(&why))),
         }

@@ -22,6 +22,8 @@ pub(super) enum ConnectionError {
     NotConnected(io::Error),
     #[error("TLS failed: {0}")]
     Tls(String),
+    #[error("TLS failed: it closed the connection in the handshake; does it use TLS for nodes, too?")]
+    NoTls,
     #[error("the peer closed the connection")]
     Closed,
     #[error("the peer closed the connection in the middle of a frame")]

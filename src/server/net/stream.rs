@@ -6,6 +6,7 @@
 use std::io::{self, BufRead, IoSlice, Write};
 
 use bytes::{Buf, BytesMut};
+use futures_util::TryFutureExt;
 use parking_lot::Mutex;
 use rustls::{ClientConnection, Connection, ServerConnection};
 use tokio::io::Interest;
@@ -13,6 +14,7 @@ use tokio::net::TcpStream;
 
 use super::TlsEnds;
 use super::socket::ConnectionError;
+use crate::address;
 use crate::tls::{self, RevocationCheck};
 
 /// Bytes that one read takes from the socket at most.
@@ -38,16 +40,24 @@ struct Session {
 }
 
 impl PeerStream {
-    /// Begins a connection to another node, whose certificate must name `host`.
+    /// Connects to another node, whose certificate must name the host of `address`.
     pub(super) async fn connect(
-        tcp: TcpStream,
+        address: &str,
         ends: Option<&TlsEnds>,
-        host: &str,
     ) -> Result<PeerStream, ConnectionError> {
-        let Some(ends) = ends else { return PeerStream::new(tcp, None).await };
-        let name = tls::server_name(host).map_err(|why| ConnectionError::Tls(why.to_string()))?;
+        let dial = || TcpStream::connect(address).map_err(ConnectionError::NotConnected);
+        let Some(ends) = ends else { return PeerStream::new(dial().await?, None).await };
+
+        let name =
+            tls::server_name(address::host(address)).map_err(|why| ConnectionError::Tls(why.to_string()))?;
         let connection = ClientConnection::new(ends.client.config(), name).map_err(tls_error)?;
-        PeerStream::new(tcp, Some((connection.into(), ends))).await
+        match PeerStream::new(dial().await?, Some((connection.into(), ends))).await {
+            // A node without TLS hangs up. A wrong certificate stays an error, so that the operator sees it.
+            Err(ConnectionError::NoTls | ConnectionError::Io(_)) if ends.is_optional => {
+                PeerStream::new(dial().await?, None).await
+            }
+            connected => connected,
+        }
     }
 
     /// Accepts a connection from another node.
@@ -56,6 +66,14 @@ impl PeerStream {
         ends: Option<&TlsEnds>,
     ) -> Result<PeerStream, ConnectionError> {
         let Some(ends) = ends else { return PeerStream::new(tcp, None).await };
+        if ends.is_optional {
+            let mut first = [0];
+            tcp.peek(&mut first).await?;
+            if first != [tls::HANDSHAKE_RECORD] {
+                return PeerStream::new(tcp, None).await;
+            }
+        }
+
         let connection = ServerConnection::new(ends.server.config()).map_err(tls_error)?;
         PeerStream::new(tcp, Some((connection.into(), ends))).await
     }
@@ -103,10 +121,7 @@ impl PeerStream {
                 return Ok(None);
             }
             match session.receive(&self.tcp) {
-                Ok(0) => {
-                    let why = "it closed the connection in the handshake; does it use TLS for nodes, too?";
-                    return Err(ConnectionError::Tls(why.into()));
-                }
+                Ok(0) => return Err(ConnectionError::NoTls),
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     return Ok(Some(Interest::READABLE));

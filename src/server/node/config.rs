@@ -69,7 +69,8 @@ pub struct NodeConfig {
     pub name: String,
     /// The node's zone, such as a rack or a data centre. The replicas of a machine go to different zones.
     pub zone: Option<String>,
-    /// Begin a new cluster if the data directory is empty.
+    /// Begin a new cluster if the data directory is empty. In a cluster of several nodes, set it for one
+    /// start only: a node that has lost its disk would begin a second cluster.
     pub bootstrap: bool,
     /// Join a cluster if the data directory is empty.
     pub join: Option<Join>,
@@ -143,6 +144,23 @@ pub struct NodeConfig {
     pub compile_memory_bytes_max: u64,
     /// Limit on the processor time of the process that compiles a module.
     pub compile_seconds_max: u64,
+}
+
+/// The settings of a start that programs do not give in a [`NodeConfig`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StartOptions {
+    /// For how long the node runs after an upgrade before the cluster's version may rise.
+    pub version_hold: Duration,
+    /// Whether a node with a certificate also talks to nodes without one.
+    pub is_insecure: bool,
+    /// The mark that a new directory gets before any data.
+    pub unfinished: Option<&'static str>,
+}
+
+impl Default for StartOptions {
+    fn default() -> StartOptions {
+        StartOptions { version_hold: config::VERSION_HOLD, is_insecure: false, unfinished: None }
+    }
 }
 
 /// Fuel for the first try of a query, which runs on a network thread: a few milliseconds, which suffice

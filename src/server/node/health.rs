@@ -318,19 +318,22 @@ impl Health {
         (!problems.is_empty()).then(|| problem(problems.join(". Also, ")))
     }
 
-    /// Warns if the peer port gives away what the ports for clients protect: any node may change anything.
+    /// Warns if the node is open to strangers, or its peer port gives away what the ports for clients
+    /// protect.
     fn open_peer_port(&self) -> Option<Problem> {
-        let address = self.context.net.as_ref()?.address();
+        let net = self.context.net.as_ref()?;
+        let remedy = "`statehouse cluster close --help` has the steps to close the cluster";
         let (clients, peers) = (self.client_tls(), self.peer_tls());
-        let Some(peer) = peers.first() else {
-            let needs_certificates = self.tls_ports.lock().iter().any(|port| port.has_authorities());
-            return (self.catalog.has_rules() || needs_certificates).then(|| {
-                Problem::Warning(format!(
-                    "clients must authenticate, but any program that reaches the peer port {address} can \
-                     read and change all data: start all nodes with --peer-ca or --auto-tls"
-                ))
-            });
-        };
+        let needs_certificates = self.tls_ports.lock().iter().any(|port| port.has_authorities());
+        let checks_clients = self.catalog.has_rules() || needs_certificates;
+        if net.is_insecure() || (peers.is_empty() && checks_clients) {
+            return Some(Problem::Warning(format!(
+                "any program that reaches the peer port {} can read and change all data: {remedy}",
+                net.address()
+            )));
+        }
+
+        let peer = peers.first()?;
         let is_shared = clients.iter().any(|client| client.contents.has_authority_of(&peer.contents));
         (is_shared && self.config.peer_names.is_empty()).then(|| {
             Problem::Warning(

@@ -93,6 +93,8 @@ pub(crate) use self::allowance::Stranger;
 pub(crate) use self::backups::PromotionRequest;
 pub use self::backups::recover::{Recovery, SurvivingMachine};
 pub(crate) use self::balancer::{BalanceReport, MoveReport};
+pub use self::cluster::founding;
+pub use self::cluster::join::retry_until_available;
 pub(crate) use self::cluster_clock::ClusterClock;
 pub use self::facade::Node;
 pub(crate) use self::following::StandbyReport;

@@ -21,10 +21,13 @@ fn connect(address: &str, bytes: &[u8]) -> TcpStream {
 #[test]
 fn every_port_closes_a_connection_that_stops_early_but_not_one_between_requests() {
     let directory = directory();
-    let nodes = [("plain", None), ("secure", Some("--auto-tls"))].map(|(name, flag)| {
+    let nodes = ["plain", "secure"].map(|name| {
         let ports = [ports()];
+        if name == "secure" {
+            crate::harness::process::found_closed(&directory.path().join("secure/n0"));
+        }
         let mut command = serve(&directory.path().join(name), 0, &ports);
-        command.args(["--http", "127.0.0.1:0", "--etcd", "127.0.0.1:0"]).args(flag);
+        command.args(["--http", "127.0.0.1:0", "--etcd", "127.0.0.1:0"]);
         (Node::start(&mut command), ports[0].peer.to_string())
     });
     let mut used = connect(&nodes[0].0.http, b"GET /healthz HTTP/1.1\r\nhost: localhost\r\n\r\n");

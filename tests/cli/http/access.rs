@@ -17,7 +17,7 @@ fn without_users_only_the_own_computer_and_configured_pages_are_served() {
         ("origin: https://other.example", "--http-origins"),
         ("origin: null", "--http-origins"),
         ("sec-fetch-site: cross-site", "another site"),
-        ("host: other.example", "--http-public"),
+        ("host: other.example", "--insecure"),
         ("x-forwarded-for: 192.0.2.7", "through a proxy"),
     ] {
         let preflight = send(&node.http, &format!("OPTIONS {BANK}/deposit"), &[header], "");
@@ -57,17 +57,13 @@ fn without_users_only_the_own_computer_and_configured_pages_are_served() {
 }
 
 #[test]
-fn a_public_api_serves_other_computers_under_its_own_names() {
-    let node = Node::temporary(&["--http-public", "--http-hosts", "api.example"])
-        .with_machine("bank", &component("bank"));
+fn an_insecure_node_serves_other_computers_under_its_own_names() {
+    let node =
+        Node::temporary(&["--insecure", "--hosts", "api.example"]).with_machine("bank", &component("bank"));
     for header in ["x-forwarded-for: 192.0.2.7", "host: 192.0.2.1:7072", "host: api.example"] {
         post(&node, "deposit", &[header], DEPOSIT).ok();
     }
-    get(&node, "balance?account=A", &["host: other.example"]).problem(
-        403,
-        "PERMISSION_DENIED",
-        &["--http-hosts"],
-    );
+    get(&node, "balance?account=A", &["host: other.example"]).problem(403, "PERMISSION_DENIED", &["--hosts"]);
     post(&node, "deposit", &["origin: https://other.example"], DEPOSIT).problem(
         403,
         "PERMISSION_DENIED",

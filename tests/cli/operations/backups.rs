@@ -311,18 +311,6 @@ fn pruning_waits_for_a_running_restore() {
 }
 
 #[test]
-fn a_restored_node_starts_with_auto_tls() {
-    let root = directory();
-    let (location, data) = (path(root.path(), "backups"), path(root.path(), "b"));
-    let node = with_counter(root.path(), "a", &[]);
-    node.run(["apply", "sum", "3"]).ok();
-    node.run(["backup", &location]).ok();
-    offline(&["restore", &location, "--data-dir", &data, "--name", "b"]).ok();
-    let restored = start(root.path(), "b", &["--auto-tls"]);
-    assert_eq!(restored.run(["apply", "sum", "0", "--ca", &format!("{data}/tls/ca.pem")]).ok(), "3");
-}
-
-#[test]
 #[ignore = "needs minio in PATH: make test-s3"]
 fn backups_go_to_s3_and_come_back() {
     let (root, address) = (directory(), free_address());

@@ -29,15 +29,18 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::harness::process::{Node, Process, component, directory, offline, program, run_with, wait};
+use crate::harness::process::{Node, Process, component, directory, found, offline, program, run_with, wait};
 use crate::harness::wait::Wait;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const WAIT: Wait = Wait::up_to(TIMEOUT).every_ms(100);
 
 /// The command that serves the node `name` from a directory of that name in `root`. The system chooses the
-/// ports that `arguments` do not give, so each start has other addresses.
+/// ports that `arguments` do not give, so each start has other addresses. `--bootstrap` founds a cluster.
 pub fn serve(root: &Path, name: &str, arguments: &[&str]) -> Command {
+    if arguments.contains(&"--bootstrap") {
+        found(&root.join(name));
+    }
     let mut command = program();
     command.args(["serve", "--json", "--name", name, "--data-dir"]).arg(root.join(name)).args(arguments);
     for port in ["--client", "--peer", "--http"].into_iter().filter(|port| !arguments.contains(port)) {

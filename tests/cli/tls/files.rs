@@ -37,15 +37,16 @@ fn a_certificate_of_version_1_is_named_as_the_cause() {
     let encoded = run_with(Command::new("openssl").arg("base64"), &der);
     fs::write(&cert, format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", encoded.ok()))
         .unwrap();
-    let mut command = serving(directory.path(), "a");
-    let refused = run_with(command.args(["--bootstrap", "--cert", text(&cert), "--key", text(&key)]), b"");
+    let mut command = founding(directory.path(), "a");
+    let refused = run_with(command.args(["--cert", text(&cert), "--key", text(&key)]), b"");
     refused.failed(1, &["node.pem has X.509 version 1", "-extfile"]);
 }
 
 #[test]
 fn certificates_that_a_node_makes_pass_strict_verification() {
     let directory = directory();
-    let _node = Node::serve(directory.path(), &["--auto-tls"]);
+    crate::harness::process::found_closed(directory.path());
+    let _node = Node::serve(directory.path(), &[]);
     for purpose in ["sslserver", "sslclient"] {
         let verify = format!("verify -x509_strict -purpose {purpose} -CAfile tls/ca.pem tls/node.pem");
         openssl(directory.path(), &verify).ok();
@@ -83,8 +84,8 @@ fn no_error_shows_a_secret() {
         assert!(shown.contains(words) && !secrets.iter().any(|secret| shown.contains(secret)), "{shown}");
     };
     let serve = |arguments: &[&str]| {
-        let mut command = serving(directory.path(), "a");
-        command.arg("--bootstrap").args(arguments);
+        let mut command = founding(directory.path(), "a");
+        command.args(arguments);
         command
     };
     let write = |name: &str, contents: &str| write_file(directory.path(), name, contents);
@@ -104,7 +105,8 @@ fn no_error_shows_a_secret() {
     check(&mut serve(&["--config", &join]), "`join`");
     fs::copy(cert, write("a/tls/ca.pem", "")).unwrap();
     write("a/tls/ca-key.pem", &cut);
-    check(&mut serve(&["--auto-tls"]), "ca-key.pem is damaged");
+    write("a/tls/node.pem", "");
+    check(&mut serve(&[]), "ca-key.pem is damaged");
 
     let unused = ["--endpoints", &address];
     for value in [&pem, &encoded] {

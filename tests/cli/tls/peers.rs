@@ -70,8 +70,8 @@ fn a_certificate_that_no_node_would_accept_ends_the_start_or_causes_a_warning() 
     let directory = directory();
     let authority = Authority::new(directory.path(), "nodes");
     let start = |identity, more: &[&str]| {
-        let mut command = serving(directory.path(), "a");
-        run_with(command.arg("--bootstrap").args(peer_options(&authority, identity)).args(more), b"")
+        let mut command = founding(directory.path(), "a");
+        run_with(command.args(peer_options(&authority, identity)).args(more), b"")
     };
     let [server, client] =
         [ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth].map(|usage| {
@@ -88,7 +88,7 @@ fn a_certificate_that_no_node_would_accept_ends_the_start_or_causes_a_warning() 
     start(&other, &["--peer-names", "a.test"]).failed(1, &["--peer-names (a.test)", "other.test"]);
     start(&other, &["--cert", text(&client.0), "--key", text(&client.1)])
         .failed(1, &["not made for servers"]);
-    let unchecked = run_with(serving(directory.path(), "a").args(["--peer-names", "a.test"]), b"");
+    let unchecked = run_with(founding(directory.path(), "a").args(["--peer-names", "a.test"]), b"");
     unchecked.failed(2, &["add --peer-ca"]);
 
     let node = Node::serve(&directory.path().join("b"), &peer_options(&authority, &other));

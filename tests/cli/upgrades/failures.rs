@@ -60,7 +60,7 @@ fn crashed_queries_of_all_replicas_reach_the_rehearsal_the_doctor_and_the_guard(
 fn a_row_of_another_type_fails_a_rehearsal_and_then_shows_in_metrics_and_a_bounded_log() {
     let (node, tariff) = (Node::temporary(&[]).with_machine("m", &component("notes")), component("tariff"));
     apply(&node, "accounts\0ann\0\x01=[]").ok();
-    let node = node.kill_and_restart(&["--http-public"]);
+    let node = node.kill_and_restart(&["--insecure"]);
     let found = ["! balance: 1 call would crash", r#"{"balance":{"account":"ann"}}"#];
     assert_has(rehearse(&node, &tariff).text(), &found);
 

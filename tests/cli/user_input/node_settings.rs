@@ -32,7 +32,8 @@ fn a_path_that_only_a_shell_would_expand_creates_nothing() {
     run("serve --client 127.0.0.1:0 --peer 127.0.0.1:0 --config s.toml")
         .failed(2, &["line 1: `data_dir`", "full path", "line 3: `tls.cert`", "line 5"]);
     for line in [
-        "serve --bootstrap --client 127.0.0.1:0 --peer 127.0.0.1:0 --data-dir=~/data",
+        "init --data-dir=~/data",
+        "serve --client 127.0.0.1:0 --peer 127.0.0.1:0 --data-dir=~/data",
         "dev --client 127.0.0.1:0 --http 127.0.0.1:0 --data-dir=~/data",
         "restore backups --data-dir=~/data",
         "man ~/data",
@@ -41,6 +42,7 @@ fn a_path_that_only_a_shell_would_expand_creates_nothing() {
     }
     assert_eq!(directory.path().read_dir().unwrap().count(), 1);
 
+    run("init --data-dir ./~/data").ok();
     let node = Node::start(serve_command("./~/data".as_ref()).current_dir(directory.path()));
     let absolute = directory.path().canonicalize().unwrap().join("~/data");
     assert!(node.stop().contains(&format!("data {}", absolute.display())));

@@ -27,7 +27,8 @@ fn the_gateway_refuses_foreign_origins_and_hosts() {
     for (path, header, remedy) in [
         ("/v3/kv/put", "origin: https://other.example", "--etcd-origins"),
         ("/v3/kv/put", "origin: null", "--etcd-origins"),
-        ("/v3/kv/put", "host: other.example:2379", "--etcd-hosts"),
+        ("/v3/kv/put", "host: other.example:2379", "--insecure"),
+        ("/v3/kv/put", "x-forwarded-for: 192.0.2.7", "through a proxy"),
         // A page can also send the bytes of a gRPC message, with another content type.
         ("/etcdserverpb.KV/Put", "origin: https://other.example", "--etcd-origins"),
     ] {
@@ -40,7 +41,7 @@ fn the_gateway_refuses_foreign_origins_and_hosts() {
     assert!(response.starts_with("HTTP/2 403"), "{response}");
     node.run(["kv", "get", "a"]).failed(1, &[]);
 
-    for header in ["host: localhost:2379", "host: etcd.default.svc:2379", "x: y"] {
+    for header in ["host: localhost:2379", "x: y"] {
         let response = post("/v3/kv/put", header);
         assert!(response.starts_with("HTTP/1.1 200") && !response.contains("access-control"), "{response}");
     }
@@ -51,9 +52,9 @@ fn the_gateway_refuses_foreign_origins_and_hosts() {
 #[test]
 fn the_gateway_serves_configured_origins_and_hosts() {
     let directory = directory();
-    let sites = ["--etcd-origins", "https://App.example/", "--etcd-hosts", "etcd.example"];
+    let sites = ["--etcd-origins", "https://App.example/", "--hosts", "etcd.example"];
     let listen = ["--etcd", "127.0.0.1:0", "--etcd-advertise", "http://a.localdomain:2379"];
-    let node = Node::serve(directory.path(), &[sites, listen].concat());
+    let node = Node::serve(directory.path(), &[&sites[..], &listen, &["--insecure"]].concat());
     let send = |options: &[&str]| curl(&node.etcd[0], "/v3/kv/put", options);
     for request in [["-d", PUT], ["-X", "OPTIONS"]] {
         let response = send(&[request, ["-H", "origin: https://app.example"]].concat());
@@ -61,9 +62,10 @@ fn the_gateway_serves_configured_origins_and_hosts() {
         assert!(response.contains("access-control-allow-origin: https://app.example\r\n"), "{response}");
         assert!(send(&[request, ["-H", "origin: http://app.example"]].concat()).starts_with("HTTP/1.1 403"));
     }
-    for host in ["host: etcd.example:2379", "host: a.localdomain:2379"] {
+    for host in ["host: etcd.example:2379", "host: a.localdomain:2379", "host: etcd.default.svc:2379"] {
         assert!(send(&["-d", PUT, "-H", host]).starts_with("HTTP/1.1 200"), "{host}");
     }
+    assert!(send(&["-d", PUT, "-H", "host: other.example"]).contains("--hosts"));
 }
 
 #[tokio::test]

@@ -87,7 +87,8 @@ export const cli = (...args) => run(STATEHOUSE, ["--timeout", `${TIMEOUT_MS / 10
 export async function serve(name, ...options) {
   const earlier = env["STATEHOUSE_ENDPOINTS"]?.split(",") ?? [];
   const ports = ["--client", "--peer", "--http"].flatMap((option) => [option, "127.0.0.1:0"]);
-  const role = earlier[0] ? ["--join", earlier[0]] : ["--bootstrap"];
+  const role = earlier[0] ? ["--join", earlier[0]] : [];
+  if (!earlier[0] && !fs.existsSync(`${directory}/${name}`)) await cli("init", "--data-dir", name);
   const node = start(STATEHOUSE, [
     "serve",
     "--json",

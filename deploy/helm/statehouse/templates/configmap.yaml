@@ -5,4 +5,6 @@ metadata:
   labels: {{- include "statehouse.labels" . | nindent 4 }}
 data:
   statehouse.toml: {{ .Values.config | quote }}
-  start.sh: | {{- .Files.Get "start.sh" | nindent 4 }}
+  {{- range list "start.sh" "found.sh" "pods.sh" }}
+  {{ . }}: | {{- $.Files.Get . | nindent 4 }}
+  {{- end }}

@@ -1,4 +1,5 @@
-{{- $scheme := .Values.tlsSecret | empty | ternary "HTTP" "HTTPS" -}}
+{{- $scheme := and .Values.insecure (empty .Values.tlsSecret) | ternary "HTTP" "HTTPS" -}}
+{{- $service := printf "%s.%s" .Release.Name .Release.Namespace -}}
 {{- $repository := required "set image.repository to where you pushed the image" .Values.image.repository -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -66,6 +67,13 @@ spec:
             - --client=$(LISTEN_HOST):$(CLIENT_PORT)
             - --peer=$(LISTEN_HOST):{{ .Values.ports.peer }}
             - --http=$(LISTEN_HOST):{{ .Values.ports.http }}
+            - --hosts={{ .Release.Name }},{{ $service }},{{ $service }}.svc,{{ $service }}.svc.{{ .Values.clusterDomain }}
+            {{- range .Values.hosts }}
+            - "--hosts={{ . }}"
+            {{- end }}
+            {{- if .Values.insecure }}
+            - --insecure
+            {{- end }}
             {{- if .Values.zones }}
             - --zone=$(ZONE)
             {{- end }}
@@ -105,7 +113,10 @@ spec:
             - {name: DATA_DIR, value: /var/lib/statehouse/data}
             - {name: LISTEN_HOST, value: "{{ .Values.listenHost }}"}
             - {name: CLIENT_PORT, value: "{{ .Values.ports.client }}"}
-            - {name: WAITING_PORT, value: "{{ .Values.ports.waiting }}"}
+            - {name: JOIN_SECRET, value: "{{ .Release.Name }}-join"}
+            {{- if .Values.insecure }}
+            - {name: INSECURE, value: "true"}
+            {{- end }}
             {{- range $name, $value := .Values.restore }}
             {{- if not (has $name (list "from" "cluster" "id" "to" "keySecret")) }}
             {{- fail (printf "restore.%s is unknown: use from, cluster, id, to or keySecret" $name) }}
@@ -121,6 +132,9 @@ spec:
             {{- end }}
             # For `kubectl exec`.
             - {name: STATEHOUSE_ENDPOINTS, value: "$(POD_NAME).$(DOMAIN):$(CLIENT_PORT)"}
+            {{- if not .Values.insecure }}
+            - {name: STATEHOUSE_TOKEN_FILE, value: "$(DATA_DIR)/admin-token"}
+            {{- end }}
             {{- if .Values.tlsSecret }}
             - {name: STATEHOUSE_CA, value: /etc/statehouse-tls/ca.crt}
             {{- end }}
@@ -156,6 +170,7 @@ spec:
             - {name: data, mountPath: /var/lib/statehouse}
             - {name: config, mountPath: /etc/statehouse}
             - {name: tmp, mountPath: /tmp}
+            - {name: join, mountPath: /etc/statehouse-join}
             {{- if .Values.tlsSecret }}
             - {name: tls, mountPath: /etc/statehouse-tls}
             {{- end }}
@@ -171,6 +186,7 @@ spec:
       volumes:
         - {name: config, configMap: {name: {{ .Release.Name }}}}
         - {name: tmp, emptyDir: {}}
+        - {name: join, secret: {secretName: {{ .Release.Name }}-join, optional: true, defaultMode: 0440}}
         {{- with .Values.tlsSecret }}
         - {name: tls, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
         {{- end }}

@@ -40,7 +40,7 @@ use crate::address::host_and_port;
 use crate::api::Server;
 use crate::cli::application::{Application, FileUse, MachineOptions};
 use crate::cli::lifecycle::{self, Daemon};
-use crate::cli::serve::HttpAccess;
+use crate::cli::serve::ClientAccess;
 use crate::cli::settings::{self, Assignment};
 use crate::cli::signals::Signals;
 use crate::cli::{ExitCode, Global, Usage};
@@ -101,7 +101,7 @@ pub struct Develop {
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7072", value_parser = host_and_port)]
     http: String,
     #[command(flatten)]
-    http_access: HttpAccess,
+    access: ClientAccess,
 }
 
 impl Develop {
@@ -161,9 +161,9 @@ impl Develop {
                 "{why} with --client or --http (port 0 picks a free one), or stop the other program"
             )
         })?;
-        let HttpAccess { http_origins, http_public, http_hosts } = &self.http_access;
-        let server =
-            server.with_http_access(&[&http_origins[..], origins].concat(), http_hosts, *http_public)?;
+        let mut access = self.access.clone();
+        access.http_origins.extend_from_slice(origins);
+        let server = access.apply(server, &[])?;
         // Only now, so that a mistake in the arguments does not cost the state.
         if self.fresh {
             workspace.delete_data()?;

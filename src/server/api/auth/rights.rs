@@ -95,7 +95,8 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
         &[
             (Need::User, &[], &["List"]),
             (MONITOR, &[], &["DescribeUpgrade", "DescribeStandby"]),
-            (ADMINISTER, &["PromoteStandby"], &[]),
+            // The authority is a secret, so the audit log has its reading as it has a change.
+            (ADMINISTER, &["GetAuthority", "PromoteStandby"], &[]),
             (ADMINISTER, &["Join", "Remove", "Update", "Promote", "TransferLeader", "FinalizeUpgrade"], &[]),
         ],
     ),

@@ -5,9 +5,7 @@ use std::time::Duration;
 use tonic::{Request, Response};
 
 use super::{Caller, grants, identify, strangers};
-use crate::access::{
-    self, Enable, GrantChange, Membership, ROOT, Rules, RulesChange, SECRET_BYTES, UserRecord,
-};
+use crate::access::{self, GrantChange, Membership, ROOT, Rules, RulesChange, UserRecord, enable};
 use crate::api::http::dev_login;
 use crate::api::socket::ClientInfo;
 use crate::api::{GrpcResult, GrpcServices, PAGE_MAX, ServiceContext, audit, page, refused};
@@ -16,7 +14,6 @@ use crate::node::Node;
 use crate::proto::v1::change_users_request::Change;
 use crate::proto::v1::users_server::Users;
 use crate::proto::v1::{self, EnableUsers, NewPassword, NewUser, UserRole};
-use crate::time;
 
 /// How long a token is valid if the client does not say.
 const TOKEN_TTL: Duration = Duration::from_secs(24 * 3_600);
@@ -49,6 +46,13 @@ pub fn issue_token(node: &Node, rules: &Rules, user: &str, ttl: Duration) -> Res
 /// Those of [`Node::change_rules`]; `FailedPrecondition` if no administrator could log in afterwards.
 pub async fn change(context: &ServiceContext, action: RulesChange) -> Result<Vec<String>, Error> {
     audit::note_details(&action);
+    let is_closed_by_users = context.is_exposed && !context.is_insecure && !context.requires_certificates;
+    if is_closed_by_users && matches!(action, RulesChange::Disable(())) {
+        let why = "a node that listens beyond loopback needs users: to open the cluster to everybody, first \
+            start its nodes with --insecure";
+        return Err(Error::FailedPrecondition(why.into()));
+    }
+
     let rules = context.node.rules();
     if rules.settings.enabled
         && !context.requires_certificates
@@ -84,13 +88,6 @@ pub async fn hash(password: String) -> Result<String, Error> {
     }
     let hashed = tokio::task::spawn_blocking(move || access::hash_password(&password)).await;
     hashed.map_err(|_| Fault::new("hashing a password panicked"))?.map_err(Error::Invalid)
-}
-
-/// The change that begins to check requests. `first` becomes an administrator.
-pub fn enable(first: Option<UserRecord>) -> RulesChange {
-    let secret: Vec<u8> =
-        std::iter::repeat_with(|| time::seed().to_be_bytes()).flatten().take(SECRET_BYTES).collect();
-    RulesChange::Enable(Enable { secret, first })
 }
 
 async fn new_user(name: String, password: String, roles: Vec<String>) -> Result<UserRecord, Error> {

@@ -1,15 +1,15 @@
 //! Decides which clients and which pages may use the console's API. The services check rights afterwards.
 //!
-//! Promises: a page of another site cannot send requests through a visitor's browser. Without users or client
-//! certificates only the node's own computer is served, because the port may have been opened for metrics
-//! alone.
+//! Promises: a page of another site cannot send requests through a visitor's browser.
 
 use axum::http::request::Parts;
 use tonic::{Code, Status};
 
-use crate::api::ServiceContext;
-use crate::api::sites::{check_local, header_text, is_same_origin};
+use crate::api::local_clients::{self, Protocol};
+use crate::api::sites::{header_text, is_same_origin};
 use crate::api::socket::ClientInfo;
+use crate::api::{ServiceContext, refused};
+use crate::error::Error;
 
 /// Every request needs this header. A page of another site can only send it with the server's consent (CORS),
 /// which is never given.
@@ -22,32 +22,24 @@ pub fn check(
     request: &Parts,
     client: &ClientInfo,
 ) -> Result<(), Status> {
-    check_site(request).and_then(|()| check_client(context, request, client)).map_err(|why| {
-        if let Some(log) = &context.audit {
-            // Lines with this code are rate-limited, so strangers cannot fill the log.
-            log.entry(path, true, Some(client)).finish(Code::Unauthenticated);
-        }
-        Status::permission_denied(why)
-    })
+    check_site(request).map_err(Error::Denied).and_then(|()| check_client(context, request, client)).map_err(
+        |why| {
+            if let Some(log) = &context.audit {
+                // Lines with this code are rate-limited, so strangers cannot fill the log.
+                log.entry(path, true, Some(client)).finish(Code::Unauthenticated);
+            }
+            refused(why)
+        },
+    )
 }
 
-fn check_client(context: &ServiceContext, request: &Parts, client: &ClientInfo) -> Result<(), String> {
+fn check_client(context: &ServiceContext, request: &Parts, client: &ClientInfo) -> Result<(), Error> {
     if client.lacks_certificate() {
-        return Err("this node serves only clients with a certificate: import one from the authority of \
-            `--client-ca` into the browser"
-            .into());
+        let why = "this node serves only clients with a certificate: import one from the authority of \
+            `--client-ca` into the browser";
+        return Err(Error::Denied(why.into()));
     }
-    // A site that rebinds its name to this node has no token, and fails the TLS handshake.
-    if context.requires_certificates || context.node.has_rules() {
-        return Ok(());
-    }
-    check_local(request, client.address).map_err(|how| {
-        format!(
-            "without users or client certificates the console works only on the node's own computer, \
-             and this request {how}: open it at localhost, if necessary through `ssh -L`, or add users \
-             with `statehouse auth enable`"
-        )
-    })
+    local_clients::check_client(context, request, Some(client), Protocol::Http)
 }
 
 /// Refuses requests that pages of other sites send.

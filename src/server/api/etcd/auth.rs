@@ -8,7 +8,9 @@ use tonic::{Request, Response, Status};
 
 use super::context::EtcdServices;
 use super::status::{self, EtcdError};
-use crate::access::{GrantChange, Membership, ROOT, Right, RoleGrant, RoleRecord, RulesChange, UserRecord};
+use crate::access::{
+    self, GrantChange, Membership, ROOT, Right, RoleGrant, RoleRecord, RulesChange, UserRecord,
+};
 use crate::api::auth::{Caller, users};
 use crate::api::{GrpcResult, audit};
 use crate::error::Error;
@@ -128,7 +130,7 @@ impl Auth for EtcdServices {
         if !root.roles.iter().any(|role| role == ROOT) {
             return Err(status::ROOT_ROLE_NOT_THERE.into());
         }
-        let header = self.change(users::enable(None), &OF_USERS).await?;
+        let header = self.change(access::enable(None), &OF_USERS).await?;
         Ok(Response::new(pb::AuthEnableResponse { header }))
     }
 

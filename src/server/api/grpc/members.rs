@@ -36,6 +36,20 @@ impl Members for GrpcServices {
         Ok(Response::new(invitation.into()))
     }
 
+    async fn get_authority(&self, _request: Request<v1::GetAuthorityRequest>) -> GrpcResult<v1::Authority> {
+        let authority = self.0.node.authority();
+        // Otherwise anybody could take the key now, and use it once the cluster is closed.
+        let knows_caller = self.0.node.has_rules() || self.0.requires_certificates;
+        if !knows_caller || !authority.is_in_use() {
+            let why = "this node has no authority to pass on, because its cluster has no users, or no \
+                certificates of its own making: see `statehouse cluster close --help`";
+            return Err(refused(Error::FailedPrecondition(why.into())));
+        }
+
+        let (certificate, key) = authority.read().map_err(refused)?;
+        Ok(Response::new(v1::Authority { certificate, key }))
+    }
+
     async fn remove(
         &self,
         request: Request<v1::RemoveMemberRequest>,

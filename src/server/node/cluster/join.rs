@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
+use super::founding;
 use crate::catalog::FOUNDER;
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, NodeId};
@@ -42,6 +43,7 @@ pub async fn enter(
     config: &NodeConfig,
     peer_handler: Arc<dyn PeerHandler>,
     unfinished: Option<&str>,
+    is_insecure: bool,
 ) -> Result<Joined, Error> {
     let (root, name) = (config.data_dir.clone(), config.name.clone());
     let open = move || Directory::open(&root, &name);
@@ -74,7 +76,7 @@ pub async fn enter(
                 life: age.life,
                 ..NetConfig::new(identity.cluster, NodeId(identity.node), &peer.listen)
             };
-            Some(Arc::new(Net::start(listen, peer_handler).await?))
+            Some(Arc::new(Net::start_with(listen, peer_handler, is_insecure).await?))
         }
         None => None,
     };
@@ -93,18 +95,12 @@ pub async fn enter(
 async fn new_identity(config: &NodeConfig) -> Result<Identity, Error> {
     let (cluster, replica) = match &config.join {
         Some(_) if config.bootstrap => {
-            let text = "begin a new cluster or join one: --bootstrap and --join exclude each other";
+            let text = "begin a new cluster or join one: `bootstrap` and `join` exclude each other";
             return Err(Error::Invalid(text.into()));
         }
         Some(introducer) => (cluster_of(introducer).await?, 0),
         None if config.bootstrap => (time::seed(), FOUNDER.0),
-        None => {
-            return Err(Error::FailedPrecondition(format!(
-                "the data directory {} is empty: start the node once with --bootstrap to begin a new \
-                 cluster, or with --join and the client address of a node to join its cluster",
-                config.data_dir.display()
-            )));
-        }
+        None => return Err(founding::not_founded(&config.data_dir)),
     };
     let (node, name) = (time::seed(), config.name.clone());
     Ok(Identity { node, name, cluster, replica, contacts: Vec::new() })
@@ -115,7 +111,7 @@ async fn cluster_of(introducer: &Join) -> Result<u64, Error> {
 }
 
 /// Repeats a request for a while if it is unavailable: the nodes of a cluster are often started together.
-async fn retry_until_available<'i, T>(
+pub async fn retry_until_available<'i, T>(
     mut ask: impl FnMut() -> BoxFuture<'i, Result<T, Error>>,
 ) -> Result<T, Error> {
     let clock = Clock::start();

@@ -1,6 +1,7 @@
 //! The cluster: its nodes and their addresses, and the membership of the Raft groups.
 //!
 //! # Layout
+//! - [`founding`]: prepares the directory of a new cluster
 //! - [`join`]: makes a data directory part of a cluster; `members`: adds, changes and removes nodes
 //! - `reconcile`: opens and closes this node's replicas to match the catalog
 //! - `replication_controller`: changes groups to what the catalog wants
@@ -9,6 +10,7 @@
 //! - `drain`: transfers leaderships before the node stops
 
 mod drain;
+pub mod founding;
 pub(in crate::node) mod join;
 mod members;
 pub(in crate::node) mod reconcile;

@@ -71,7 +71,8 @@ impl Node {
         self.parts.base.context.following.expect_record();
     }
 
-    pub(crate) fn is_standby(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_standby(&self) -> bool {
         self.parts.base.context.following.is_standby()
     }
 

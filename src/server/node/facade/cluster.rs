@@ -1,14 +1,13 @@
 //! The methods of [`Node`] for the members of its cluster.
 
-use std::path::Path;
-
 use futures_util::future::BoxFuture;
 
 use super::Node;
-use crate::catalog::FOUNDER;
 use crate::error::Error;
 use crate::messages::{ClusterUpgrade, JoinRequest, JoinResponse, JoinTarget, MemberInfo};
+use crate::node::background;
 use crate::storage::directory::Directory;
+use crate::tls::ClusterAuthority;
 
 /// The cluster and its members.
 impl Node {
@@ -102,10 +101,18 @@ impl Node {
         self.parts.membership.introduce(&self.requester, node).await
     }
 
-    /// Whether a data directory is that of the node that began, restored or recovered its cluster.
-    #[doc(hidden)]
-    pub fn is_founder(data_dir: &Path) -> Result<bool, Error> {
-        Ok(Directory::identity_in(data_dir)?.is_some_and(|identity| identity.replica == FOUNDER.0))
+    /// Removes the mark by which this node's directory has begun a cluster.
+    pub(crate) async fn end_founding(&self) -> Result<(), Error> {
+        let directory = self.parts.base.directory.clone();
+        if Directory::is_founding(directory.root()) {
+            background::blocking("ending the founding", move || directory.end_founding()).await??;
+        }
+        Ok(())
+    }
+
+    /// This node's copy of the cluster's authority.
+    pub(crate) fn authority(&self) -> ClusterAuthority {
+        ClusterAuthority::of(self.parts.base.directory.root())
     }
 }
 

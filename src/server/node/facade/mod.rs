@@ -37,7 +37,7 @@ use super::background;
 use super::backups::UNFINISHED_RESTORE;
 use super::base::Base;
 use super::cluster::join;
-use super::config::{Join, NodeConfig};
+use super::config::{Join, NodeConfig, StartOptions};
 use super::dispatch::background_tasks;
 use super::dispatch::peer_handler::NodePeerHandler;
 use super::parts::NodeParts;
@@ -45,7 +45,6 @@ use super::peers::addresses::LocatedNodes;
 use super::requester::Requester;
 use super::startup::{self, StartedNode};
 use crate::catalog::{CATALOG_MODULE, Catalog, MachineRecord};
-use crate::config::VERSION_HOLD;
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, NodeId};
 use crate::machine::batch::Operation;
@@ -126,12 +125,8 @@ impl Node {
     #[doc(hidden)]
     #[inline(never)]
     pub fn open_for_restore(config: NodeConfig) -> BoxFuture<'static, Result<Node, Error>> {
-        let begun = Node::join_and_open(
-            config,
-            VERSION_HOLD,
-            Box::pin(std::future::pending()),
-            Some(UNFINISHED_RESTORE),
-        );
+        let start = StartOptions { unfinished: Some(UNFINISHED_RESTORE), ..StartOptions::default() };
+        let begun = Node::join_and_open(config, start, Box::pin(std::future::pending()));
         Box::pin(async move { begun.await?.opened_or_shut_down().await })
     }
 
@@ -151,7 +146,7 @@ impl Node {
     /// # Errors
     /// See [`open`](Node::open).
     pub async fn begin(config: NodeConfig) -> Result<Node, Error> {
-        Node::begin_unless(config, VERSION_HOLD, Box::pin(std::future::pending())).await
+        Node::begin_unless(config, StartOptions::default(), Box::pin(std::future::pending())).await
     }
 
     /// Like [`begin`](Node::begin), but stops waiting for the cluster to admit the node when `cancelled`
@@ -161,22 +156,22 @@ impl Node {
     #[inline(never)]
     pub(crate) fn begin_unless(
         config: NodeConfig,
-        version_hold: Duration,
+        start: StartOptions,
         cancelled: BoxFuture<'_, ()>,
     ) -> BoxFuture<'_, Result<Node, Error>> {
-        Box::pin(Node::join_and_open(config, version_hold, cancelled, None))
+        Box::pin(Node::join_and_open(config, start, cancelled))
     }
 
     async fn join_and_open(
         mut config: NodeConfig,
-        version_hold: Duration,
+        start: StartOptions,
         cancelled: BoxFuture<'_, ()>,
-        unfinished: Option<&'static str>,
     ) -> Result<Node, Error> {
+        let StartOptions { version_hold, is_insecure, unfinished } = start;
         config.zone.as_deref().map(crate::config::zone).transpose().map_err(Error::Invalid)?;
         let peer_handler = Arc::new(NodePeerHandler::default());
         let joined = tokio::select! {
-            joined = join::enter(&config, peer_handler.clone(), unfinished) => joined?,
+            joined = join::enter(&config, peer_handler.clone(), unfinished, is_insecure) => joined?,
             () = cancelled => return Err(Error::Unavailable("the start was cancelled".into())),
         };
         // Kept only during the start, because it may keep another node of this process alive.

@@ -1,8 +1,7 @@
 //! Decides which clients and which pages may use the HTTP API. The services check rights afterwards.
 //!
 //! Promises: a page of another site cannot send requests through a visitor's browser, unless its origin is
-//! configured. Without users or client certificates only the node's own computer is served, unless the API is
-//! public, because the port may have been opened for metrics alone.
+//! configured.
 
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
@@ -10,7 +9,8 @@ use axum::response::{IntoResponse, Response};
 use tonic::Code;
 
 use crate::api::ServiceContext;
-use crate::api::sites::{Sites, addressee, check_local, header_text, is_same_origin};
+use crate::api::local_clients::{self, Protocol};
+use crate::api::sites::{Sites, header_text, is_same_origin};
 use crate::api::socket::ClientInfo;
 use crate::error::Error;
 
@@ -27,8 +27,6 @@ const PREFLIGHT_SECONDS: &str = "600";
 #[derive(Clone)]
 pub struct ApiGuard {
     pub sites: Sites,
-    /// Whether other computers are served also without users or client certificates.
-    pub is_public: bool,
 }
 
 impl ApiGuard {
@@ -68,25 +66,7 @@ impl ApiGuard {
         if client.is_public {
             return Ok(());
         }
-        // A site that rebinds its name to this node has no token, and fails the TLS handshake.
-        if context.requires_certificates || context.node.has_rules() || self.is_public && context.has_tls {
-            return Ok(());
-        }
-        let checked =
-            if self.is_public { self.check_host(request) } else { check_own_computer(request, client) };
-        // Clients give up after a refusal, and a node that is starting may not know of the users yet.
-        checked.map_err(|why| context.node.ready().err().unwrap_or(Error::Denied(why)))
-    }
-
-    fn check_host(&self, request: &Parts) -> Result<(), String> {
-        let host = addressee(request);
-        if self.sites.allows_host(host) {
-            return Ok(());
-        }
-        Err(format!(
-            "the request is addressed to {host:?}, which is not a name of this node: add it to \
-             `--http-hosts`, or use TLS or users"
-        ))
+        local_clients::check_client(context, request, Some(client), Protocol::Http)
     }
 
     fn allowed_origin<'r>(&self, request: &'r Parts) -> Option<&'r HeaderValue> {
@@ -119,13 +99,4 @@ impl ApiGuard {
             response.append(header::VARY, HeaderValue::from_static("origin"));
         }
     }
-}
-
-fn check_own_computer(request: &Parts, client: &ClientInfo) -> Result<(), String> {
-    check_local(request, client.address).map_err(|how| {
-        format!(
-            "without users or client certificates this API serves only the node's own computer, and this \
-             request {how}: add users with `statehouse auth enable`, or start the node with `--http-public`"
-        )
-    })
 }

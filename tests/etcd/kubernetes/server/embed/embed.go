@@ -176,9 +176,11 @@ func (c *Config) statehouse(program string) (*exec.Cmd, error) {
 		if err := os.CopyFS(data, os.DirFS(new)); err != nil {
 			return nil, err
 		}
+	} else if err := exec.Command(program, "init", "--data-dir", data).Run(); err != nil {
+		return nil, err
 	}
 	none := "127.0.0.1:0"
-	return exec.Command(program, "serve", "--json", "--bootstrap", "--config", file,
+	return exec.Command(program, "serve", "--json", "--config", file,
 		"--data-dir", data, "--client", none, "--peer", none, "--etcd", none), nil
 }
 
