@@ -1,9 +1,9 @@
 //! Runs `builtin:kv` machines without an instance of their component: all queries, and small
 //! [`commands`].
 //!
-//! The program contains the component's own source, and runs it for machines with exactly that component.
-//! This saves the calls between host and component, and the copies of all rows that are only counted. Queries
-//! are not replicated; `commands` says why the same commands have the same effects.
+//! The program contains the component's own source, and runs it for machines whose component has the same
+//! rules. This saves the calls between host and component, and the copies of all rows that are only counted.
+//! Queries are not replicated; `commands` says why the same commands have the same effects.
 
 use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;

@@ -79,7 +79,8 @@
 //!   envelope; [`Refusal`]: its errors
 //! - [`Read`], [`Host`], [`Input`]: what the machine asks of its host; [`memory`]: one for tests
 //! - `machine`: what it does. `rows`: the stored layout; `wire`: rows as protobuf; `read`, `write`, `txn`:
-//!   what requests do; `counts`: how many keys ranges have; `upkeep`: cleaning up in steps
+//!   what requests do; `past`: earlier versions; `counts`: how many keys ranges have; `upkeep`: cleaning up
+//!   in steps
 //! - `component`: the bindings and `arena` the memory, in WebAssembly only
 
 #[cfg(any(test, target_arch = "wasm32"))]

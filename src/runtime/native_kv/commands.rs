@@ -5,6 +5,9 @@
 //! a command that takes more than a little work, undoes it, and leaves it to the component. All other inputs
 //! run in the component from the start.
 //!
+//! The component of release 0.6.0 differs only in the work of reading a past revision, for which it may need
+//! far more fuel. So such a command is given up too, and the native code can stand in for both components.
+//!
 //! Promises: no command completes here that could run out of a machine's budget in the component.
 
 use std::cell::{Cell, RefCell};
@@ -241,6 +244,10 @@ impl Read for CommandHost<'_> {
         }
         let remaining = self.result(self.calls.remaining(lease).map(Some));
         remaining.and_then(Result::ok).ok_or(UnknownLease)
+    }
+
+    fn note_past_read(&self) {
+        self.gave_up.set(true);
     }
 }
 

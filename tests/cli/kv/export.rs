@@ -22,6 +22,23 @@ fn numbered(count: usize) -> String {
 }
 
 #[test]
+fn an_export_of_a_past_revision_ignores_later_changes() {
+    let node = Node::temporary(&[]).with_kv();
+    (0..3).for_each(|_| _ = import(&node, numbered(300)).ok());
+    let revision = node.run(["kv", "put", "other", "1"]);
+    let export = || node.run(["kv", "export", "--no-trailer", "n/", "--rev", revision.ok()]);
+
+    // The events name the few changed keys.
+    node.run(["kv", "put", "n/00100", "changed"]).ok();
+    node.run(["kv", "put", "n/00150+", "new"]).ok();
+    node.run(["kv", "del", "--prefix", "n/0029"]).ok();
+    assert!(export().text() == numbered(300), "the export differs after a few changes");
+
+    node.run(["kv", "del", "--prefix", "n/"]).ok();
+    assert!(export().text() == numbered(300), "the export differs after the deletion of all keys");
+}
+
+#[test]
 fn any_bytes_survive_import_and_export() {
     let node = Node::temporary(&[]).with_kv();
     let mut lines = line("\0", "") + &line("k\u{e4}se\n", "\"a\"\r\n");

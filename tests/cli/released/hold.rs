@@ -93,3 +93,19 @@ fn a_new_cluster_has_the_newest_version_when_it_is_ready() {
     assert_eq!(status(&node)["cluster_version"], statehouse::id::ClusterVersion::NEWEST.0);
     offline(&["serve", "--hold-version", "366d"]).failed(2, &["0s to 365d"]);
 }
+
+/// The former release would not recognize a later component in a backup.
+#[test]
+fn builtin_kv_stays_that_of_the_former_release_until_the_version_rises() {
+    let data = data_of_version_10("stopped");
+    let node = Node::serve(data.path(), &[]);
+    let module_of = |machine: &str| node.run(["machine", "show", machine, "--json"]).json()["module"].clone();
+    node.run(["machine", "create", "held-kv", "--module", "builtin:kv"]).ok();
+    assert_eq!(module_of("held-kv"), module_of("kv"));
+    assert_eq!(status(&node)["outdated_machines"], serde_json::json!([]));
+
+    node.run(["cluster", "finalize"]).ok();
+    node.run(["machine", "upgrade", "held-kv", "--module", "builtin:kv"]).ok();
+    assert_ne!(module_of("held-kv"), module_of("kv"));
+    assert_eq!(status(&node)["outdated_machines"], serde_json::json!(["kv"]));
+}

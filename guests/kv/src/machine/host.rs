@@ -61,6 +61,9 @@ pub trait Read {
         false
     }
 
+    /// Tells the host that a range reads a past revision.
+    fn note_past_read(&self) {}
+
     /// Counts of earlier ranges, if the host keeps them from one query to the next. `None` after a read that
     /// failed.
     fn key_counts(&self) -> Option<&KeyCounts> {

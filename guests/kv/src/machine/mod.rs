@@ -5,6 +5,7 @@
 
 mod counts;
 mod host;
+mod past;
 mod read;
 mod rows;
 mod txn;

@@ -10,13 +10,11 @@ use super::host::Read;
 use super::messages::{
     Compare, CompareResult, CompareTarget, RangeRequest, SortOrder, SortTarget, TargetUnion,
 };
+use super::past::{self, Past};
 use super::protocol::Refusal;
-use super::rows::{self, Cursor, Keys, Meta, PurgeSpan};
+use super::rows::{self, Keys, Meta, PurgeSpan};
 use super::wire::{self, Version};
 use super::{ANSWER_BYTES_MAX, SORT_BYTES_MAX};
-
-/// So many history rows of one key are read past before the scan is restarted behind them.
-const SKIPS_MAX: u32 = 64;
 
 /// A view of the store as one request sees it.
 pub(crate) struct Reader<'h, R> {
@@ -202,41 +200,44 @@ impl<R: Read> Reader<'_, R> {
         ended.map(|_| has_hidden)
     }
 
-    /// Merges the history rows of the span with its current rows: both come in key order.
+    /// Merges the current versions that were written by `revision` with those that have ended since.
     fn visit_past(
         &self,
         keys: Keys<'_>,
         revision: i64,
         mut take: impl FnMut(&[u8], Version<'_>) -> Result<Enough, Refusal>,
     ) -> Result<bool, Refusal> {
-        let mut current = keys.current_rows();
-        let mut history = Past::new(keys, revision);
-        let mut present = current.next(self.host).map(|(_, row)| row);
-        let mut past = history.next(self.host)?;
-        loop {
-            let of_past = past.as_deref().map(parse).transpose()?;
-            let of_present = present.as_deref().map(parse).transpose()?;
-            // A version that was ended later than `revision` rules the key's current version out by its mod
-            // revision, so the two never both answer for a key, and which of them goes first does
-            // not matter.
-            let from_past = match (&of_past, &of_present) {
-                (None, None) => return Ok(false),
-                (Some(past), Some(present)) => past.key <= present.key,
-                (past, _) => past.is_some(),
-            };
-            let (row, version) = if from_past { (&past, of_past) } else { (&present, of_present) };
-            if let (Some(row), Some(version)) = (row, version)
-                && version.mod_revision <= revision
-                && take(row, version)? == Enough::Yes
-            {
-                return Ok(false);
+        self.host.note_past_read();
+        if let Keys::One(key) = keys {
+            if let Some(row) = past::version_at(self.host, key, revision)? {
+                take(&row, parse(&row)?)?;
             }
-            if from_past {
-                past = history.next(self.host)?;
-            } else {
-                present = current.next(self.host).map(|(_, row)| row);
-            }
+            return Ok(false);
         }
+
+        let mut past = Past::new(self.host, keys, revision, self.now);
+        let mut take_through = |current: Option<(&[u8], Version<'_>)>| {
+            while let Some(row) = past.next_through(current.map(|(_, version)| version.key))? {
+                if take(&row, parse(&row)?)? == Enough::Yes {
+                    return Ok(Enough::Yes);
+                }
+            }
+            match current {
+                Some((row, version)) if version.mod_revision <= revision => take(row, version),
+                _ => Ok(Enough::No),
+            }
+        };
+
+        let mut enough = Enough::No;
+        let take_current = |row: &[u8], version: Version<'_>| {
+            enough = take_through(Some((row, version)))?;
+            Ok(enough)
+        };
+        self.visit_current(keys, |_| Ok(false), take_current)?;
+        if enough == Enough::No {
+            take_through(None)?;
+        }
+        Ok(false)
     }
 
     /// Whether all conditions hold.
@@ -267,45 +268,6 @@ impl<R: Read> Reader<'_, R> {
 
 fn parse(row: &[u8]) -> Result<Version<'_>, Refusal> {
     Version::parse(row).ok_or(Refusal::DAMAGED)
-}
-
-/// Walks history rows and gives, of each key, the version that was ended first after a revision.
-struct Past {
-    cursor: Cursor,
-    revision: i64,
-    /// The key that was given last: the rest of its rows are of later versions.
-    given: Vec<u8>,
-}
-
-impl Past {
-    fn new(keys: Keys<'_>, revision: i64) -> Past {
-        let mut cursor = keys.history_rows();
-        if let Keys::One(key) = keys {
-            cursor = cursor.by(1);
-            cursor.seek(rows::history(key, revision.saturating_add(1)));
-        }
-        Past { cursor, revision, given: Vec::new() }
-    }
-
-    /// The version may have been written after the revision too: then the key was not there at that time.
-    fn next<R: Read>(&mut self, host: &R) -> Result<Option<Vec<u8>>, Refusal> {
-        let mut skipped = 0;
-        while let Some((row_key, row)) = self.cursor.next(host) {
-            let key = parse(&row)?.key;
-            let given = key == self.given;
-            if !given && rows::ended_by(&row_key).ok_or(Refusal::DAMAGED)? > self.revision {
-                self.given = key.to_vec();
-                return Ok(Some(row));
-            }
-            skipped += 1;
-            if skipped == SKIPS_MAX {
-                let next = if given { i64::MAX } else { self.revision.saturating_add(1) };
-                self.cursor.seek(rows::history(key, next));
-                skipped = 0;
-            }
-        }
-        Ok(None)
-    }
 }
 
 /// Whether one version stands in the relation that a comparison asks for.

@@ -125,6 +125,15 @@ impl<'a> Keys<'a> {
         Keys::new(&request.key, &request.range_end)
     }
 
+    /// Whether `key` is one of them.
+    pub fn contains(self, key: &[u8]) -> bool {
+        match self {
+            Keys::One(only) => key == only,
+            Keys::Between(first, end) => first <= key && key < end,
+            Keys::From(first) => first <= key,
+        }
+    }
+
     /// The current rows of these keys.
     pub fn current_rows(self) -> Cursor {
         match self {
@@ -189,13 +198,31 @@ impl Cursor {
         self
     }
 
+    /// Changes the size of the pages that follow.
+    pub fn set_page_rows(&mut self, rows: u32) {
+        self.page_rows_max = rows;
+    }
+
+    /// Whether the next row has to be asked of the host.
+    #[inline]
+    pub fn is_between_pages(&self) -> bool {
+        self.page.as_slice().is_empty()
+    }
+
     /// The next row.
     #[inline]
     pub fn next<R: Read>(&mut self, host: &R) -> Option<Pair> {
-        match self.page.next() {
-            Some(pair) => Some(pair),
-            None => self.turn(host),
+        self.peek(host)?;
+        self.page.next()
+    }
+
+    /// The next row, without moving past it.
+    #[inline]
+    pub fn peek<R: Read>(&mut self, host: &R) -> Option<&Pair> {
+        if self.is_between_pages() && !self.exhausted {
+            self.turn(host);
         }
+        self.page.as_slice().first()
     }
 
     /// Calls `visit` with the rest of the rows until it returns `false`.
@@ -210,18 +237,19 @@ impl Cursor {
         }
     }
 
-    /// Goes on at `row`, which must not be behind.
+    /// Skips the rows before `row`. Keeps the rest of the page.
     pub fn seek(&mut self, row: Vec<u8>) {
-        self.next = clamp(row);
-        self.page = Vec::new().into_iter();
-        self.exhausted = self.next >= self.end;
+        let skipped = self.page.as_slice().partition_point(|(key, _)| *key < row);
+        self.page.by_ref().take(skipped).for_each(drop);
+
+        if row > self.next {
+            self.next = clamp(row);
+            self.exhausted |= self.next >= self.end;
+        }
     }
 
-    /// Fetches the next page and gives its first row.
-    fn turn<R: Read>(&mut self, host: &R) -> Option<Pair> {
-        if self.exhausted {
-            return None;
-        }
+    /// Fetches the next page.
+    fn turn<R: Read>(&mut self, host: &R) {
         let pairs = host.scan(&self.next, Some(&self.end), self.page_rows_max);
         let bytes: usize = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
         let short = self.page_rows_max == 0 || pairs.len() < self.page_rows_max as usize;
@@ -231,7 +259,6 @@ impl Cursor {
             self.next.push(0);
         }
         self.page = pairs.into_iter();
-        self.page.next()
     }
 }
 

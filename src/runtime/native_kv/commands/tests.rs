@@ -11,6 +11,9 @@ use crate::machine::batch::{Act, AppliedState, Batch, Grant, Operation};
 use crate::machine::view::{MemoryView, Table};
 use crate::wasm::testing::{self, KV};
 
+/// The other component for which the native code stands in.
+const KV_0_6_0: &[u8] = include_bytes!("../../../../guests/kv/released-0.6.0.wasm");
+
 /// A machine in memory.
 struct Machine {
     guest: Box<dyn Guest>,
@@ -137,12 +140,22 @@ impl Random {
 
 #[test]
 fn random_histories_have_the_same_effects_as_in_the_component() {
-    let component = testing::load(KV);
-    let guest = || component.guest([7; 32], crate::wasm::GuestSettings::default());
-    for seed in 0_u64..60 {
+    compare_histories(KV, 0..60);
+}
+
+#[test]
+fn random_histories_have_the_same_effects_as_in_the_component_of_release_0_6_0() {
+    compare_histories(KV_0_6_0, 60..90);
+}
+
+/// Compares the native code, beside the present component, with the component `reference`.
+fn compare_histories(reference: &[u8], seeds: std::ops::Range<u64>) {
+    let components = [KV, reference].map(testing::load);
+    let guest = |number: usize| components[number].guest([7; 32], crate::wasm::GuestSettings::default());
+    for seed in seeds {
         let mut random = Random(blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof());
         let (mut native, mut expected) =
-            (Machine::new(Box::new(NativeGuest::new(guest()))), Machine::new(guest()));
+            (Machine::new(Box::new(NativeGuest::new(guest(0)))), Machine::new(guest(1)));
         let mut time_ms = 1;
         for _ in 0..60 {
             time_ms += random.below(100);
@@ -187,6 +200,21 @@ fn fuel_of(machine: &mut Machine, command: &[u8]) -> Option<u64> {
     drop(after);
     machine.rows = Arc::into_inner(view).expect("both calls are over");
     completed.then(|| instance.fuel_used())
+}
+
+#[test]
+fn a_command_that_reads_the_past_is_left_to_the_component() {
+    let mut machine = filled(10);
+    for range_end in [Vec::new(), vec![0]] {
+        let range = |revision| RangeRequest {
+            key: b"key0000000".to_vec(),
+            range_end: range_end.clone(),
+            revision,
+            ..Default::default()
+        };
+        assert!(fuel_of(&mut machine, &range(0).to_envelope()).is_some());
+        assert_eq!(fuel_of(&mut machine, &range(5).to_envelope()), None);
+    }
 }
 
 /// A name, and a command for each size.

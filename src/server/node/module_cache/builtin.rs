@@ -8,11 +8,17 @@ use std::sync::LazyLock;
 use crate::catalog::{Catalog, MachineRecord, ModuleRecord};
 use crate::construct;
 use crate::error::Error;
-use crate::id::Digest;
+use crate::id::{ClusterVersion, Digest};
 use crate::machine::batch::KvModules;
 
 /// The component of `builtin:kv`.
 pub const KV: &[u8] = include_bytes!("../../embedded/kv.component.wasm");
+
+/// That of the releases 0.2.0 to 0.6.0. It has the same rules, but reads past revisions slowly.
+const FORMER_KV: &[u8] = include_bytes!("../../embedded/kv-0.6.0.wasm");
+
+/// The first cluster version whose releases all recognize [`KV`].
+const KV_VERSION: ClusterVersion = ClusterVersion(12);
 
 /// The label of its modules, of all releases.
 pub(in crate::node) const KV_LABEL: &str = "builtin:kv";
@@ -20,17 +26,26 @@ pub(in crate::node) const KV_LABEL: &str = "builtin:kv";
 /// Begins the labels that are reserved for built-in modules.
 const RESERVED: &str = "builtin:";
 
-/// The digests of `builtin:kv` in the release 0.1, and from 0.2.0 to 0.5.0. Add that of each release: backups
+/// The digests of `builtin:kv` in the release 0.1, and from 0.2.0 to 0.6.0. Add that of each release: backups
 /// and older catalogs do not record the kind of a module.
 const RELEASED_KV: [&str; 2] = [
     "acabcaad58e904c5110e80597b291a5ec7e0990dceebd3f04a0648202d66ac0d",
     "5a395895dc8c47a65f971853d1f493d71b6614572a10de609164293cb77dc911",
 ];
 
-/// Whether `module` is the `builtin:kv` of this release.
+static KV_DIGEST: LazyLock<Digest> = LazyLock::new(|| Digest::of(KV));
+static FORMER_KV_DIGEST: LazyLock<Digest> = LazyLock::new(|| Digest::of(FORMER_KV));
+
+/// The digest and the component that the name `builtin:kv` stands for. While a cluster can go back to the
+/// former release, that release must recognize the component in a backup.
+pub(in crate::node) fn offered_kv(catalog: &Catalog) -> (Digest, &'static [u8]) {
+    if catalog.version() >= KV_VERSION { (*KV_DIGEST, KV) } else { (*FORMER_KV_DIGEST, FORMER_KV) }
+}
+
+/// Whether `module` is a `builtin:kv` with the rules of this release, so that native code can stand in for
+/// it.
 pub(in crate::node) fn is_builtin_kv(module: Digest) -> bool {
-    static PRESENT: LazyLock<Digest> = LazyLock::new(|| Digest::of(KV));
-    module == *PRESENT
+    module == *KV_DIGEST || module == *FORMER_KV_DIGEST
 }
 
 /// Whether `module` is the `builtin:kv` of this release or an earlier one.
@@ -51,10 +66,10 @@ pub(in crate::node) fn kv_modules(catalog: &Catalog) -> KvModules {
     construct!(KvModules { digests: modules.map(|module| module.0.to_vec()).collect() })
 }
 
-/// The names of machines of `builtin:kv` that run the component of another release.
+/// The names of machines of `builtin:kv` that `machine upgrade` would give another component.
 pub(in crate::node) fn outdated_machines(catalog: &Catalog) -> Vec<String> {
     let is_outdated = |machine: &MachineRecord| {
-        machine.module().is_ok_and(|module| is_kv(catalog, module) && !is_builtin_kv(module))
+        machine.module().is_ok_and(|module| is_kv(catalog, module) && module != offered_kv(catalog).0)
     };
     let outdated = catalog.machines.values().filter(|machine| is_outdated(machine));
     outdated.map(|machine| machine.name.clone()).collect()

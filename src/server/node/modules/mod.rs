@@ -150,11 +150,11 @@ impl Modules {
         if name != "kv" {
             return Err(Error::NotFound(format!("no built-in module is called {name:?}; there is `kv`")));
         }
-        let digest = Digest::of(builtin::KV);
+        let (digest, component) = builtin::offered_kv(&self.catalog.load());
         if self.catalog.load().modules.contains_key(&digest) {
             return Ok(digest);
         }
-        let push = Push { digest, label: builtin::KV_LABEL.into(), bytes: Bytes::from_static(builtin::KV) };
+        let push = Push { digest, label: builtin::KV_LABEL.into(), bytes: Bytes::from_static(component) };
         Ok(self.push_module(requester, push).await?.digest)
     }
 
