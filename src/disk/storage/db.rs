@@ -101,6 +101,8 @@ pub struct Db {
     /// The last read that has failed alone.
     bad_read: Mutex<Option<String>>,
     compactions: Compactions,
+    /// Held while files are dropped without a compaction.
+    dropping_files: Mutex<()>,
     /// The bytes of each family that deleted ranges cover, until a compaction has freed them.
     deleted_bytes: Mutex<HashMap<FamilyName, u64>>,
     /// Options for reading the latest rows. Created once, because RocksDB allocates memory for each.
@@ -216,6 +218,7 @@ impl Db {
             failed: OnceLock::new(),
             bad_read: Mutex::default(),
             compactions: Compactions::On,
+            dropping_files: Mutex::default(),
             deleted_bytes: Mutex::default(),
             latest: ReadOptions::default(),
             options,

@@ -1,8 +1,17 @@
 //! Checks the checksums of a database in use, a slice at a time.
+//!
+//! A second instance reads the files. It learns of them from the list on the disk, which a compaction writes
+//! before it changes the running database. So the two can disagree for as long as a sync takes.
+//!
+//! Promises: a failure counts only if the database had the same files before and after it. A file that the
+//! second instance lacks counts only if it is cut or gone, or if nothing is removing files.
 
 use std::collections::VecDeque;
+use std::io::ErrorKind;
 use std::ops::ControlFlow;
+use std::path::Path;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use super::db::{Db, FamilyName, FileError, FileReader, TableFile};
 use super::state::file_view::FileView;
@@ -12,6 +21,9 @@ use crate::machine::view::{Direction, Table};
 
 /// A row counts this much besides its bytes, for the time that it takes.
 const ROW_BYTES: u64 = 32;
+
+/// The pause while the list of files on the disk may be ahead of the database.
+const REMOVAL_PAUSE: Duration = Duration::from_millis(100);
 
 /// Follows every key of both databases.
 pub(super) const LAST_KEY: &[u8] = &[0xff; 32];
@@ -39,21 +51,60 @@ impl Skipped {
         let mut skipped = Vec::new();
         let mut start = Vec::new();
         while start[..] < *LAST_KEY {
-            let (is_readable, end) = first_page(reader, family, (&start, LAST_KEY));
-            skipped.extend((!is_readable).then(|| Skipped { family, start, end: end.clone() }));
+            let (read, end) = first_page(reader, family, (&start, LAST_KEY));
+            skipped.extend(read.is_err().then(|| Skipped { family, start, end: end.clone() }));
             start = end;
         }
         skipped
     }
 }
 
-/// Whether the first keys of a range can be read, and the key at which that may change.
-fn first_page(reader: &FileReader, family: FamilyName, (start, end): (&[u8], &[u8])) -> (bool, Vec<u8>) {
+/// Reads the first keys of a range. Also returns the key at which the result may change.
+fn first_page(
+    reader: &FileReader,
+    family: FamilyName,
+    (start, end): (&[u8], &[u8]),
+) -> (Result<(), FileError>, Vec<u8>) {
     let mut range = KeyRange::whole(Table::Store);
     range.start = start.to_vec();
     range.end = Some(end.to_vec());
-    let page = Page::read(&FileView::of_family(reader, family), &range);
-    (page.problem.is_none(), page.range.end.unwrap_or_else(|| end.to_vec()))
+
+    let view = FileView::of_family(reader, family);
+    let page = Page::read(&view, &range);
+    let read = match (view.check(), page.problem) {
+        (Err(fault), _) => Err(FileError::Other(fault.to_string())),
+        (Ok(()), Some(problem)) => Err(FileError::Damaged(problem)),
+        (Ok(()), None) => Ok(()),
+    };
+    (read, page.range.end.unwrap_or_else(|| end.to_vec()))
+}
+
+/// Opens a reader that has all of `files`. `None` if it cannot be told yet why the reader lacks one.
+fn open(db: &Db, families: &[FamilyName], files: &[TableFile]) -> Result<Option<FileReader>, FileError> {
+    let reader = FileReader::of_running(db.path(), families)?;
+    let seen = reader.table_files()?;
+    let unseen = Vec::from_iter(files.iter().filter(|file| seen.iter().all(|it| it.name != file.name)));
+    let Some(first) = unseen.first() else { return Ok(Some(reader)) };
+
+    unseen.iter().try_for_each(|file| check_length(db.path(), file))?;
+    if db.may_be_removing_files() {
+        return Ok(None);
+    }
+
+    // The reader has fallen back on an earlier set of files, as it does for a damaged footer.
+    let path = db.path().join(&first.name);
+    Err(FileError::Damaged(format!("{} or a file that was written with it cannot be opened", path.display())))
+}
+
+fn check_length(directory: &Path, file: &TableFile) -> Result<(), FileError> {
+    let path = directory.join(&file.name);
+    match path.metadata() {
+        Ok(found) if found.len() == file.bytes => Ok(()),
+        Err(e) if e.kind() != ErrorKind::NotFound => {
+            Err(FileError::Other(format!("cannot look for {}: {e}", path.display())))
+        }
+        _ => Err(FileError::Damaged(format!("{} is missing or incomplete", path.display()))),
+    }
 }
 
 impl Scrub {
@@ -66,17 +117,50 @@ impl Scrub {
         self.left.is_empty()
     }
 
-    /// Reads about `bytes_max` more. Blocks.
+    /// Reads about `bytes_max` more, or nothing while the files change. Blocks.
     ///
     /// # Errors
     /// `Damaged` names the file. The next call reads the same block again.
     pub fn advance(&mut self, bytes_max: u64) -> Result<(), Error> {
+        self.attempt(|scrub, reader| scrub.read(reader, bytes_max))
+    }
+
+    /// Moves past the damage that [`advance`](Self::advance) has met. Returns `None` if a second reading does
+    /// not confirm it. Blocks.
+    pub fn skip_damage(&mut self) -> Result<Option<Skipped>, Error> {
+        let Some((family, start)) = self.left.front().cloned() else { return Ok(None) };
+        let mut end = self.end.clone();
+        let attempted = self.attempt(|scrub, reader| {
+            let read;
+            (read, end) = first_page(reader, family, (&start, &scrub.end));
+            read
+        });
+        if !matches!(attempted, Err(Error::Damaged(_))) {
+            return attempted.map(|()| None);
+        }
+
+        self.left.pop_front();
+        if end < self.end {
+            self.left.push_front((family, end.clone()));
+        }
+        Ok(Some(Skipped { family, start, end }))
+    }
+
+    /// Passes a reader to `read`, if there is one now. Returns only a failure that no change of the files
+    /// explains.
+    fn attempt(
+        &mut self,
+        read: impl FnOnce(&mut Scrub, &FileReader) -> Result<(), FileError>,
+    ) -> Result<(), Error> {
         let files = self.db()?.table_files()?;
-        let Err(error) = self.open(&files)?.and_then(|reader| self.read(&reader, bytes_max)) else {
+        let Some(opened) = open(&*self.db()?, self.families, &files).transpose() else {
+            std::thread::sleep(REMOVAL_PAUSE);
             return Ok(());
         };
-        let db = self.db()?;
+        let Err(error) = opened.and_then(|reader| read(self, &reader)) else { return Ok(()) };
+
         // A reader also fails when a compaction replaces its files.
+        let db = self.db()?;
         if db.table_files()? != files {
             return Ok(());
         }
@@ -86,42 +170,8 @@ impl Scrub {
         })
     }
 
-    /// Moves past the damage that [`advance`](Self::advance) has met. Returns `None` if it has passed.
-    /// Blocks.
-    pub fn skip_damage(&mut self) -> Result<Option<Skipped>, Error> {
-        let reader = self.open(&self.db()?.table_files()?)?;
-        let Some((family, start)) = self.left.pop_front() else { return Ok(None) };
-        let (is_readable, end) = match reader {
-            Ok(reader) => first_page(&reader, family, (&start, &self.end)),
-            Err(_) => (false, self.end.clone()),
-        };
-        if is_readable {
-            self.left.push_front((family, start));
-            return Ok(None);
-        }
-        if end < self.end {
-            self.left.push_front((family, end.clone()));
-        }
-        Ok(Some(Skipped { family, start, end }))
-    }
-
     fn db(&self) -> Result<Arc<Db>, Error> {
         self.db.upgrade().ok_or_else(|| Error::Unavailable("the database was closed during a scrub".into()))
-    }
-
-    /// Opens a reader that has all of `files`.
-    fn open(&self, files: &[TableFile]) -> Result<Result<FileReader, FileError>, Error> {
-        let path = self.db()?.path().to_owned();
-        let checked = |reader: FileReader| {
-            let seen = reader.table_files()?;
-            let mut unseen = files.iter().filter(|file| !seen.iter().any(|other| other.name == file.name));
-            let is_cut = |file: &&TableFile| {
-                path.join(&file.name).metadata().map_or(true, |found| found.len() != file.bytes)
-            };
-            let Some(file) = unseen.clone().find(is_cut).or_else(|| unseen.next()) else { return Ok(reader) };
-            Err(FileError::Damaged(format!("{} is missing or incomplete", path.join(&file.name).display())))
-        };
-        Ok(FileReader::of_running(&path, self.families).and_then(checked))
     }
 
     fn read(&mut self, reader: &FileReader, mut bytes_left: u64) -> Result<(), FileError> {

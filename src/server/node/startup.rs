@@ -74,7 +74,8 @@ pub(super) fn open(config: NodeConfig, Joined { directory, net }: Joined) -> Res
     state.hold(directory.hold());
     let snapshots = Snapshots::open(&directory.snapshots())?;
     let module_cache = Arc::new(open_module_cache(&config, &directory)?);
-    let mut found = StartupState::of(logs, opened, &state, &snapshots)?;
+    let mut found = StartupState::of(logs, opened, &state, &snapshots)
+        .map_err(|why| healing::note_failed_start(&state, why))?;
     let (clock, raft_loop, registry) = (Clock::start(), RaftHandle::default(), Arc::new(Registry::default()));
     let [(ready, ready_queue), (bulk, bulk_queue), (long, long_queue)] = [(); 3].map(|()| channel::new());
     let (task_sender, background_tasks) = BackgroundTasks::new();
@@ -123,7 +124,8 @@ pub(super) fn open(config: NodeConfig, Joined { directory, net }: Joined) -> Res
     });
     let (threads, removal) =
         start_threads(&config, &directory, &context, &registry, [ready_queue, bulk_queue, long_queue], log)?;
-    let (catalog, foreseen) = local_catalog::open(&context, &directory, &mut found)?;
+    let (catalog, foreseen) = local_catalog::open(&context, &directory, &mut found)
+        .map_err(|fault| healing::note_failed_start(&context.state, fault.into()))?;
     registry.set_catalog_replica(&catalog.replica);
     let base = base_of(config, directory, context, registry, module_cache, Arc::new(catalog));
     Ok(StartedNode { parts: NodeParts::new(base, threads, removal, found), foreseen, background_tasks })

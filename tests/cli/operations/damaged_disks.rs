@@ -102,6 +102,74 @@ fn a_node_that_has_lost_its_whole_state_keeps_its_votes_and_its_acknowledged_ent
     assert_has(three.node(0).run(["module", "list"]).ok(), &["notes"]);
 }
 
+/// The machine still has its founders, so only the catalog tells that it has other replicas.
+#[test]
+fn a_node_salvages_when_the_rows_of_its_catalog_and_of_a_machine_are_damaged() {
+    let mut three = with_short_logs();
+    let data = three.directory.path().join("n1");
+    three.create("kv", "builtin:kv");
+    fill(three.node(0));
+    for _ in 0..2 {
+        three.node(0).run(["machine", "verify", "kv"]).ok();
+        three.take(1).stop();
+        three.restart(1);
+    }
+    three.take(1).stop();
+    let file = files_with(&data.join("state"), "sst").remove(0);
+    [0, 50].into_iter().for_each(|percent| flip_bit(&file, percent));
+
+    three.restart(1);
+    wait_healed(three.node(1), "kv", &data);
+    assert_whole(three.node(1));
+    let log = three.take(1).stop();
+    assert!(log.contains("copying the readable rows") && !log.contains("the only replica"), "{log}");
+}
+
+#[test]
+fn a_compaction_that_waits_for_a_slow_disk_is_no_damage() {
+    let root = directory();
+    let marker = root.path().join("held");
+    let settings = write_file(root.path(), "a.toml", "[storage]\nflush_interval_ms = 100\n");
+    let mut command = serve(root.path(), "a", &["--bootstrap", "--config", &settings]);
+    command.env("LD_PRELOAD", shared_library(root.path(), "held_compaction")).env("HELD_COMPACTION", &marker);
+    let node = Node::start(&mut command);
+    WAIT.until("a compaction waits for the sync of its result", || {
+        node.run(["kv", "put", "key", "value"]).ok();
+        marker.exists()
+    });
+
+    let mut verify = node.command(["machine", "verify", "kv"]);
+    let verified = std::thread::spawn(move || run_with(&mut verify, b""));
+    // Longer than the pause between a scrub's two readings.
+    std::thread::sleep(Duration::from_secs(3));
+    std::fs::remove_file(&marker).unwrap();
+
+    verified.join().unwrap().ok();
+    let log = node.stop();
+    assert!(!log.contains("cannot be read"), "{log}");
+}
+
+#[test]
+fn a_wrong_checksum_that_passes_causes_no_salvage() {
+    let mut three = with_short_logs();
+    let data = three.directory.path().join("n0");
+    three.create("kv", "builtin:kv");
+    fill(three.node(0));
+    three.take(0).stop();
+    three.restart(0);
+    // Without the third node, the first one cannot restart yet.
+    three.take(2).stop();
+    let file = files_with(&data.join("state"), "sst").remove(0);
+    flip_bit(&file, 50);
+    WAIT.until("verify finds it", || three.node(1).run(["machine", "verify", "kv"]).text().contains(".sst"));
+
+    flip_bit(&file, 50);
+    WAIT.until("the node forgets the finding", || !three.node(1).run(["doctor"]).text().contains(".sst"));
+    three.restart(2);
+    wait_healed(three.node(1), "kv", &data);
+    assert!(!three.take(0).stop().contains("starting again"));
+}
+
 #[test]
 fn a_resident_machine_replaces_its_damaged_snapshot() {
     let three = with_short_logs();

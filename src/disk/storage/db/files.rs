@@ -81,6 +81,13 @@ impl Db {
         self.table_files().map_or(true, |files| files.iter().any(|file| file.overlaps(family, start, end)))
     }
 
+    /// Whether the list of files on the disk may already lack some of the [files](Self::table_files).
+    pub fn may_be_removing_files(&self) -> bool {
+        // A compaction runs until the database has taken its result.
+        let compactions = self.db.property_int_value("rocksdb.num-running-compactions");
+        !matches!(compactions, Ok(Some(0))) || self.dropping_files.is_locked()
+    }
+
     pub fn table_files(&self) -> Result<Vec<TableFile>, Fault> {
         self.check()?;
         self.db.live_files().map(table_files).map_err(|e| self.stop("listing the files of", &e))

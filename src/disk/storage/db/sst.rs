@@ -66,6 +66,7 @@ impl Db {
     /// uppermost level and files that are being compacted remain. Earlier snapshots lose the rows, too.
     /// Returns whether there were such files.
     pub fn drop_some_files(&self, start: &[u8], end: &[u8], most: usize) -> Result<bool, Fault> {
+        let _dropping = self.dropping_files.lock();
         let files = self.files_between(start, end)?;
         for file in files.iter().take(most) {
             let (Some(first), Some(last)) = (&file.start_key, &file.end_key) else { continue };

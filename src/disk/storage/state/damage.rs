@@ -75,6 +75,13 @@ impl StateDb {
         self.db.take_bad_read()
     }
 
+    /// Whether the `problem` of a read names a table file that the database no longer has.
+    #[doc(hidden)]
+    pub fn has_replaced_file_of(&self, problem: &str) -> Result<bool, Fault> {
+        let files = self.db.table_files()?;
+        Ok(problem.contains(".sst") && !files.iter().any(|file| problem.contains(&file.name)))
+    }
+
     /// Stops the database for a salvage if a bad block has caused `fault`. Returns the fault to report.
     #[doc(hidden)]
     pub fn stop_if_bad_read(&self, fault: Fault) -> Fault {

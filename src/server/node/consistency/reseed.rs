@@ -164,9 +164,7 @@ impl ConsistencyChecker {
         let is_accepted = match HashTally::of(&self.collect_ballots(subject).await?, Index(0)) {
             HashTally::Confirmed(_) => true,
             HashTally::Unopposed if own.module.is_none() => true,
-            HashTally::Unopposed => {
-                self.hash_of_subject(subject, own.index).await.is_none_or(|theirs| theirs.hash == own.hash)
-            }
+            HashTally::Unopposed => !self.contradicts(subject, HashAt::of(&own)).await?,
             HashTally::Tied | HashTally::Outvoted(_) => false,
         };
         if is_accepted {

@@ -125,7 +125,22 @@ impl ConsistencyChecker {
         }
     }
 
-    pub(super) async fn hash_of_subject(&self, subject: VoteSubject, index: Index) -> Option<HashAt> {
+    /// Whether the subject remembers another hash at the index of `hash`. Fails if it does not answer.
+    pub(super) async fn contradicts(&self, subject: VoteSubject, hash: HashAt) -> Result<bool, Error> {
+        if hash.index == subject.hash.index {
+            return Ok(hash != subject.hash);
+        }
+        match self.vote_of(subject.node, subject.group, hash.index).await {
+            Ok(answer) => Ok(hash_in(&answer).is_some_and(|its| its.index == hash.index && its != hash)),
+            Err(Error::NotLeader { .. } | Error::Unknown(_)) => Err(Error::Unavailable(format!(
+                "the replica on {} does not answer",
+                self.catalog.node_name(subject.node)
+            ))),
+            Err(_) => Ok(false),
+        }
+    }
+
+    async fn hash_of_subject(&self, subject: VoteSubject, index: Index) -> Option<HashAt> {
         if index == subject.hash.index {
             return Some(subject.hash);
         }

@@ -23,7 +23,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 
 use self::donors::Pins;
-pub(in crate::node) use self::startup::{known_damage, open_state};
+pub(in crate::node) use self::startup::{known_damage, note_failed_start, open_state};
 use super::background;
 use super::base::Base;
 use super::consistency::ConsistencyChecker;

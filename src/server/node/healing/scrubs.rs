@@ -81,7 +81,13 @@ impl Healer {
     pub(super) async fn is_whole_elsewhere(&self, group: GroupId) -> bool {
         let donors = self.find_donors(group, Index(0)).await;
         let serving = donors.pinned.iter().filter(|donor| donor.is_serving).map(|donor| donor.node);
-        for node in Vec::from_iter(serving.chain(donors.silent.iter().copied())) {
+        let mut nodes = Vec::from_iter(serving);
+        // Only an earlier release cannot tell that it serves. A halted replica can read its files too.
+        if self.catalog.load().version() < ClusterVersion::CHECKED_COPIES {
+            nodes.extend(donors.silent);
+        }
+
+        for node in nodes {
             if self.router.ask(node, RpcMethod::Scrub(group.0), SCRUB_TIMEOUT).await.is_ok() {
                 return true;
             }
@@ -141,16 +147,16 @@ impl Healer {
 
     /// Returns the first damage of a pass that a second reading confirms.
     async fn finish(&self, mut scrub: Scrub, is_paced: bool) -> Result<Option<String>, Error> {
-        let mut has_failed = false;
+        let mut suspected = None;
         loop {
             drop(self.lifecycle.enter()?);
             let advance = move || (scrub.advance(SLICE_BYTES), scrub);
             let advanced;
             (advanced, scrub) = background::run_at_normal_priority("scrub", advance).await?;
             match advanced {
-                Err(Error::Damaged(problem)) if has_failed => return Ok(Some(problem)),
-                Err(Error::Damaged(_)) => {
-                    has_failed = true;
+                Err(Error::Damaged(problem)) if suspected.as_ref() == Some(&problem) => return Ok(suspected),
+                Err(Error::Damaged(problem)) => {
+                    suspected = Some(problem);
                     sleep(ROUND).await;
                     continue;
                 }

@@ -81,16 +81,15 @@ fn open_unsalvaged(
         record.remove()?;
         return StateDb::open(path, sizes).map(Some);
     }
-    let open_damaged = || {
-        let opened = StateDb::open_damaged(path, sizes)?;
+    let tolerate = |opened| -> Result<_, Error> {
         record.write(&format!("{problem}{TOLERATED}"))?;
-        Ok::<_, Error>(opened)
+        Ok(Some(opened))
     };
     if let missing_bytes @ 1.. = salvage_space::missing_bytes(path, old_files) {
         let missing = HumanBytes(missing_bytes);
         tracing::warn!(%missing, "the state database is damaged, and the disk has too little room to salvage \
             it");
-        return open_damaged().map(Some).map_err(|why| {
+        return open_damaged(path, sizes).and_then(|(opened, _)| tolerate(opened)).map_err(|why| {
             let why = why.to_string();
             let why = why.trim_end_matches(REPAIR).trim_end_matches(['.', ' ']);
             Error::Damaged(format!("{why}. Free {missing} on its disk, so that the node can salvage it"))
@@ -108,14 +107,30 @@ fn open_unsalvaged(
     if !damaged.is_empty()
         && !recorded.ends_with(EXAMINED)
         && attempts <= read_attempts + SPARING_ATTEMPTS
-        && let Ok(opened) = open_damaged()
-        && damaged.keys().any(|group| !has_other_founders(*group, &logs[group], &opened.0))
+        && let Ok((opened, catalog)) = open_damaged(path, sizes)
+        && damaged.keys().any(|group| !has_other_founders(*group, &logs[group], &catalog))
     {
         tracing::warn!(problem, "the only replica of a machine is damaged: running without compactions");
-        return Ok(Some(opened));
+        return tolerate(opened);
     }
     tracing::warn!(problem, "the state database is damaged: copying the readable rows");
     Ok(None)
+}
+
+/// Opens a damaged state, and reads its catalog, without which the node cannot run.
+fn open_damaged(path: &Path, sizes: StateSizes) -> Result<((StateDb, Opened), Catalog), Error> {
+    let (state, opened) = StateDb::open_damaged(path, sizes)?;
+    let catalog = Catalog::load(&*state.view(GroupId::CATALOG))?;
+    Ok(((state, opened), catalog))
+}
+
+/// Records a bad block that has ended a start, so that the next start counts the attempt. A state that runs
+/// with its damage does not record it by itself.
+pub fn note_failed_start(state: &StateDb, why: Error) -> Error {
+    match why {
+        Error::Fault(fault) => state.stop_if_bad_read(fault).into(),
+        why => why,
+    }
 }
 
 fn problem_in(record: &str) -> &str {
@@ -124,10 +139,8 @@ fn problem_in(record: &str) -> &str {
 
 /// Whether a group still has the replicas that it began with, and those are several. Its log then has no
 /// membership, and only the catalog names them.
-fn has_other_founders(group: GroupId, log: &GroupLog, state: &StateDb) -> bool {
-    let catalog = || Catalog::load(&*state.view(GroupId::CATALOG));
-    log.membership.1.voters.is_empty()
-        && catalog().is_ok_and(|catalog| catalog.machine_of(group).is_some_and(|it| it.founders.len() > 1))
+fn has_other_founders(group: GroupId, log: &GroupLog, catalog: &Catalog) -> bool {
+    log.membership.1.voters.is_empty() && catalog.machine_of(group).is_some_and(|it| it.founders.len() > 1)
 }
 
 /// Whether the log neither names another replica nor can supply a group's rows.

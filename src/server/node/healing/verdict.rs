@@ -42,12 +42,14 @@ impl Healer {
     /// Runs until it has stopped the node, or is dropped.
     pub(super) async fn watch_state(self: &Arc<Self>) {
         let mut found_ms = None;
+        let mut bad_read = None;
         let mut is_stable = false;
         loop {
             // Also lets the answer of the scrub that has found the damage reach its client.
             sleep(ROUND).await;
             if let Some(problem) = self.context.state.take_bad_read() {
-                self.note_damaged_state(problem);
+                self.note_damaged_state(problem.clone());
+                bad_read = Some(problem);
             }
             if !is_stable && self.now_ms() >= STABLE_MS {
                 let record = DamageRecord::of(&self.directory.state());
@@ -56,10 +58,11 @@ impl Healer {
             }
             let Some(problem) = self.context.damage.lock().state.clone() else {
                 found_ms = None;
+                bad_read = None;
                 continue;
             };
             let found_ms = *found_ms.get_or_insert(self.now_ms());
-            match self.examine(problem, found_ms).await {
+            match self.examine(problem, bad_read.as_deref(), found_ms).await {
                 Ok(Some(problem)) => {
                     return self.context.fail(self.context.state.stop_damaged(&(problem + EXAMINED)));
                 }
@@ -77,13 +80,16 @@ impl Healer {
     }
 
     /// Returns the problem if the node should restart now. Otherwise returns when another look is due.
-    async fn examine(&self, reported: String, found_ms: u64) -> Result<Option<String>, Error> {
+    /// `bad_read` is the last failure of the running database since the damage was `reported`.
+    async fn examine(
+        &self,
+        reported: String,
+        bad_read: Option<&str>,
+        found_ms: u64,
+    ) -> Result<Option<String>, Error> {
         let begun_ms = self.now_ms();
         let Survey { problem, skipped } = self.survey().await?;
-        // A scan does not read a file's filter, so a lookup may have met damage that a survey does not find.
-        let is_lasting =
-            reported.contains("Corruption") && !is_read_error(&reported) || self.context.state.runs_damaged();
-        let Some(problem) = problem.or(is_lasting.then_some(reported)) else {
+        let Some(problem) = problem.or(self.beyond_survey(reported, bad_read)?) else {
             tracing::info!("the state database can be read again");
             self.context.damage.lock().clear_state();
             return Ok(None);
@@ -108,6 +114,18 @@ impl Healer {
             sleep(ROUND).await;
         }
         Ok(None)
+    }
+
+    /// The problem that lasts even if a survey reads all rows.
+    fn beyond_survey(&self, reported: String, bad_read: Option<&str>) -> Result<Option<String>, Error> {
+        let state = &self.context.state;
+        if state.runs_damaged() {
+            return Ok(Some(reported));
+        }
+
+        // Only the running database reads a file's filter.
+        let Some(problem) = bad_read.filter(|problem| !is_read_error(problem)) else { return Ok(None) };
+        Ok((!state.has_replaced_file_of(problem)?).then(|| problem.to_owned()))
     }
 
     async fn survey(&self) -> Result<Survey, Error> {

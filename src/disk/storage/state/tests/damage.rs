@@ -61,6 +61,22 @@ fn a_scrub_names_a_missing_or_cut_file() {
 }
 
 #[test]
+fn a_scrub_finds_a_damaged_footer_in_a_file_of_the_right_length() {
+    let place = tempfile::tempdir().unwrap();
+    let (state, file) = filled(place.path());
+    flip(&file, 100);
+    assert!(matches!(scrub(&state, None), Err(Error::Damaged(_))));
+}
+
+#[test]
+fn a_problem_ends_with_the_file_that_it_names() {
+    let place = tempfile::tempdir().unwrap();
+    let (state, file) = filled(place.path());
+    let is_over = |place: &str| state.has_replaced_file_of(&format!("Corruption: in {place}")).unwrap();
+    assert_eq!([file.to_str().unwrap(), "999999.sst", "memory"].map(is_over), [false, true, false]);
+}
+
+#[test]
 fn a_bad_block_fails_the_read_of_a_snapshot_alone_and_stops_the_database_at_a_read_of_the_latest_rows() {
     let place = tempfile::tempdir().unwrap();
     let file = filled(place.path()).1;
