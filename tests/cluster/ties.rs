@@ -1,12 +1,13 @@
-//! One hash against another decides nothing. The evidence stays until a third replica or an operator decides.
+//! One hash against another decides nothing. Both sides refuse calls, and the evidence stays until a third
+//! replica or an operator decides.
 
 use bytes::Bytes;
 use statehouse::error::Error;
-use statehouse::id::Index;
+use statehouse::id::{Index, Revision};
 use statehouse::kv::Call;
-use statehouse::kv::messages::{RequestOp, TxnRequest};
+use statehouse::kv::messages::{RangeRequest, RequestOp, TxnRequest};
 use statehouse::node::Node;
-use statehouse::node::types::{Consistency, ReplicaLog};
+use statehouse::node::types::{Consistency, KeySpan, ReplicaLog, WatchSpec};
 
 use super::divergence::{damage_value, halted};
 use super::flush_often;
@@ -51,6 +52,35 @@ async fn write_on(cluster: &Cluster) {
     }
 }
 
+/// The same with entries that a tied machine still accepts.
+async fn renew_on(cluster: &Cluster) {
+    let leases = Vec::from_iter((0..1_000).map(|number| (1 << 62) + number));
+    for _ in 0..40 {
+        let renews = async || cluster.node(WRONG).renew_leases("kv", &leases).await.is_ok();
+        SOON.until_async("a renewal succeeds", renews).await;
+    }
+}
+
+fn is_refused<T>(result: Result<T, Error>) -> bool {
+    matches!(result, Err(Error::Unavailable(why)) if why.contains("replicas are tied"))
+}
+
+/// Checks that a node answers only an operator's local query.
+async fn assert_refuses_calls(node: &Node) {
+    let request = Bytes::from(RangeRequest { key: "a".into(), ..Default::default() }.to_envelope());
+    let local = Consistency::Local { min_index: Index(0) };
+    let refuses_query =
+        async || is_refused(node.query("kv", request.clone(), Consistency::Linearizable).await);
+    SOON.until_async("a query is refused", refuses_query).await;
+    assert!(is_refused(node.query("kv", request.clone(), Consistency::Lease).await));
+    assert!(is_refused(node.for_user("shop".into()).query("kv", request.clone(), local).await));
+    assert!(node.query("kv", request, local).await.is_ok());
+
+    assert!(is_refused(node.apply("kv", put("refused", "1")).await));
+    let history = WatchSpec { from: Some(Revision(2)), ..WatchSpec::of(KeySpan::all()) };
+    assert!(is_refused(node.watch("kv", history).await));
+}
+
 fn tie(node: &Node) -> String {
     node.checks().into_iter().find(|check| check.name == "tie").unwrap().problem
 }
@@ -59,7 +89,7 @@ async fn log_of(node: &Node) -> ReplicaLog {
     node.replica_log(node.machine("kv").unwrap().group).await.unwrap()
 }
 
-/// Checks that a verification finds a tie, which halts nothing and lets no state be replaced.
+/// Checks that a verification finds a tie, which halts nothing, and lets no state be replaced or called.
 async fn assert_tied(cluster: &Cluster) {
     let is_tie = |why: Error| matches!(why, Error::FailedPrecondition(text) if text.contains("are tied"));
     let finds_tie = async || cluster.node(RIGHT).verify_machine("kv").await.is_err_and(is_tie);
@@ -69,6 +99,9 @@ async fn assert_tied(cluster: &Cluster) {
     }
     cluster.wait("both sides report the tie", |node| tie(node).contains("kv on n1 and n2 are tied")).await;
     assert!(cluster.nodes().all(|node| halted(node).is_none()));
+    for node in cluster.nodes() {
+        assert_refuses_calls(node).await;
+    }
 }
 
 async fn assert_all_right(cluster: Cluster) {
@@ -78,6 +111,10 @@ async fn assert_all_right(cluster: Cluster) {
         assert_eq!(get(node, "kv", "a", local).await.as_deref(), Some("1"));
     }
     cluster.wait("no node reports a tie", |node| tie(node).is_empty()).await;
+    for node in cluster.nodes() {
+        apply(node, put("later", "1")).await;
+        assert_eq!(get(node, "kv", "refused", Consistency::Linearizable).await, None);
+    }
     cluster.shutdown().await;
 }
 
@@ -92,7 +129,8 @@ async fn a_tie_keeps_the_log_also_across_restarts_until_the_third_replica_decide
         cluster.stop(number).await;
         cluster.start(number).await;
         assert!(tie(cluster.node(number)).contains("Start n3"), "the restart has forgotten the tie");
-        write_on(&cluster).await;
+        renew_on(&cluster).await;
+        assert_refuses_calls(cluster.node(number)).await;
     }
 
     cluster.start(THIRD).await;
@@ -135,12 +173,37 @@ async fn a_replica_behind_the_log_gets_no_snapshot_until_an_operator_has_broken_
 #[tokio::test(flavor = "multi_thread")]
 async fn of_two_replicas_the_operator_chooses_with_an_explanation() {
     let cluster = with_wrong_leader(2).await;
+    let mut watch = cluster.node(RIGHT).watch("kv", WatchSpec::of(KeySpan::all())).await.unwrap();
+    let end = tokio::spawn(async move { watch.next().await });
     diverge(&cluster).await;
     assert_tied(&cluster).await;
+    assert!(is_refused(end.await.unwrap()));
     let explanation = cluster.node(WRONG).explain_machine("kv", "n2").await.unwrap();
     assert_eq!(explanation.differences[0].what, "outcome", "{explanation:?}");
     cluster.node(RIGHT).break_tie("kv", "n1").await.unwrap();
     assert_all_right(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_has_won_the_vote_goes_on_serving_when_its_supporter_stops() {
+    let mut cluster = with_wrong_leader(3).await;
+    diverge(&cluster).await;
+    let is_decided = async || {
+        cluster.node(RIGHT).verify_machine("kv").await.is_ok()
+            && halted(cluster.node(WRONG)).is_some()
+            && cluster.node(RIGHT).transfer_leader(Some("kv"), "n2").await.is_ok()
+            && cluster.node(RIGHT).verify_machine("kv").await.is_ok()
+            && cluster.leads(RIGHT, "kv")
+    };
+    SOON.until_async("the wrong replica halts, and a right one leads", is_decided).await;
+
+    cluster.stop(THIRD).await;
+    let node = cluster.node(RIGHT);
+    let is_tied = async || node.verify_machine("kv").await.is_err() && !tie(node).is_empty();
+    SOON.until_async("one hash stands against another", is_tied).await;
+    apply(node, put("later", "1")).await;
+    assert_eq!(get(node, "kv", "a", Consistency::Linearizable).await.as_deref(), Some("1"));
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,8 +1,8 @@
 //! Puts this node's replicas to the vote, and acts on the results.
 //!
 //! Each replica judges only itself. If it is outvoted, it halts. If it has halted over a difference and its
-//! hash wins, it runs again. In a tie it goes on as it is, and the node keeps the evidence: see
-//! `replica::disputes`.
+//! hash wins, it runs again. In a tie it applies its log but answers no client, and the node keeps the
+//! evidence: see `replica::disputes`.
 //!
 //! Promises: no step here discards a state, and a leader's hash neither enters the log nor travels in a
 //! snapshot while the vote on it is tied.
@@ -162,6 +162,9 @@ impl ConsistencyChecker {
         let is_behind =
             |(_, ballot): &(NodeId, Ballot)| ballot.dissent().is_none_or(|at| subject.hash.index < at);
         let tally = HashTally::of(&ballots, Index(0));
+        if let HashTally::Confirmed(shared) = tally {
+            replica.standing.confirm(shared.index);
+        }
         match tally {
             // A follower that has not reached the difference is on neither side.
             HashTally::Tied if !replica.is_leader() && ballots.iter().all(is_behind) => {}
@@ -297,7 +300,9 @@ impl ConsistencyChecker {
     pub(super) async fn note_tie(&self, subject: VoteSubject, ballots: &Ballots) {
         let (group, tie) = (subject.group, tie_of(subject, ballots));
         let is_new = self.context.disputes.tie(group).is_none();
-        if self.context.disputes.note_tie(group, tie.clone()) {
+        let has_changed = self.context.disputes.note_tie(group, tie.clone());
+        self.inform_replica(group);
+        if has_changed {
             self.save_ties().await;
         }
         if is_new {
@@ -314,7 +319,14 @@ impl ConsistencyChecker {
     pub(super) async fn end_tie(&self, group: GroupId) {
         if self.context.disputes.end_tie(group) {
             tracing::info!(%group, "the vote on a hash is no longer tied");
+            self.inform_replica(group);
             self.save_ties().await;
+        }
+    }
+
+    fn inform_replica(&self, group: GroupId) {
+        if let Some(replica) = self.registry.replica_of(group) {
+            self.context.disputes.inform(&replica);
         }
     }
 

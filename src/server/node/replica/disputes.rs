@@ -4,14 +4,20 @@
 //! Only a replica that computes its own state can break a tie. A copy of one side would merely repeat that
 //! side's vote. So during a tie, the node keeps the log for the replicas that have yet to vote, and sends no
 //! snapshot. The ties are stored, because the opponent may be away after a restart.
+//!
+//! One side of a tie is wrong, so a tied replica of a machine answers no client and delivers nothing. The
+//! catalog goes on, because the remedies need it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::error::Fault;
-use crate::id::{GroupId, NodeId};
+use super::Replica;
+use super::read_tracker::Written;
+use crate::error::{Error, Fault};
+use crate::id::{GroupId, Index, NodeId};
 use crate::messages::divergence::Explanation;
 use crate::storage::directory::Directory;
 
@@ -50,12 +56,42 @@ impl Tie {
                 names(&self.awaited)
             ),
         };
+        let effect = if machine.is_some() { "Calls may be refused" } else { "Answers may be wrong" };
         format!(
-            "the replicas of {} on {} are tied: their hashes differ, and none has a majority. Answers may be \
-             wrong, and no state is copied meanwhile. {remedy}",
+            "the replicas of {} on {} are tied: their hashes differ, and none has a majority. {effect}, and \
+             no state is copied meanwhile. {remedy}",
             machine.unwrap_or("the catalog"),
             names(&self.parties)
         )
+    }
+}
+
+/// What the votes say about one replica's state.
+#[derive(Default)]
+pub struct Standing {
+    /// The last index at which its hash has won a vote since the node started.
+    confirmed: AtomicU64,
+    is_tied: AtomicBool,
+}
+
+impl Standing {
+    /// Records that its hash has won a vote at `index`.
+    pub fn confirm(&self, index: Index) {
+        self.confirmed.fetch_max(index.0, Ordering::SeqCst);
+    }
+
+    pub fn is_tied(&self) -> bool {
+        self.is_tied.load(Ordering::SeqCst)
+    }
+
+    /// Fails if its answers may be wrong.
+    pub fn check(&self) -> Result<(), Error> {
+        if !self.is_tied() {
+            return Ok(());
+        }
+        let why = "the machine's replicas are tied: their hashes differ, and none has a majority, so an \
+            answer could be wrong. The request was not done. `statehouse doctor` names the remedy";
+        Err(Error::Unavailable(why.into()))
     }
 }
 
@@ -146,6 +182,24 @@ impl Disputes {
     /// Returns whether the group was in a tie.
     pub fn end_tie(&self, group: GroupId) -> bool {
         self.ties.lock().remove(&group).is_some()
+    }
+
+    /// Lets a replica refuse or resume its answers, after its group's tie has changed.
+    pub fn inform(&self, replica: &Replica) {
+        // Locked until the result is stored, so that an earlier result cannot replace a later one.
+        let ties = self.ties.lock();
+        // A replica that has lost a vote stays wrong, even when the voter that decided it goes away.
+        let confirmed = replica.standing.confirmed.load(Ordering::SeqCst);
+        let is_undecided = |known: &KnownTie| known.tie.dissenters.values().any(|index| *index > confirmed);
+        let is_tied = replica.group != GroupId::CATALOG && ties.get(&replica.group).is_some_and(is_undecided);
+        let was_tied = replica.standing.is_tied.swap(is_tied, Ordering::SeqCst);
+        drop(ties);
+
+        if is_tied != was_tied {
+            replica.hub.wake_all();
+            replica.tracker.change(Index(0), Written::Everything, || ());
+            replica.outbox.wake();
+        }
     }
 
     /// Records that a node's replica needs a snapshot, so that it cannot break a tie.

@@ -87,6 +87,7 @@ use crate::node::replica::backlog::{Backlog, ENTRY_OVERHEAD_BYTES};
 use crate::node::replica::busy_time::BusyTime;
 use crate::node::replica::calls::ReplicaCalls;
 use crate::node::replica::context::NodeContext;
+use crate::node::replica::disputes::Standing;
 use crate::node::replica::outbox_signal::OutboxSignal;
 use crate::node::replica::prefetch::Lookahead;
 use crate::node::replica::query_crashes::QueryCrashes;
@@ -221,13 +222,14 @@ pub struct Replica {
     pub(in crate::node) query_crashes: QueryCrashes,
     pub(in crate::node) standby: Standby,
     pub(in crate::node) snapshot_findings: SnapshotFindings,
+    pub(in crate::node) standing: Standing,
 }
 
 thread_safe!(Replica: group, queue, taken, sweeps, heavy_until_ms, bytes_until_ms, has_long_commands, applier,
     read_state, applied, is_awaited, role, time, is_cut_off,
     applied_term, halted, left_leadership_ms, missing_module,
     backlog, exempt_until_ms, installs, forks, steps, recent, hub, tracker, usage, calls,
-    query_crashes, outbox, standby, snapshot_findings, busy, lookahead);
+    query_crashes, outbox, standby, snapshot_findings, standing, busy, lookahead);
 
 /// Why a machine is not served here.
 #[derive(Clone)]
@@ -289,6 +291,7 @@ impl Replica {
             query_crashes: QueryCrashes::default(),
             standby: Standby::default(),
             snapshot_findings: SnapshotFindings::default(),
+            standing: Standing::default(),
         }
     }
 
@@ -577,8 +580,9 @@ impl Replica {
         }
     }
 
-    /// Fails if its streams would miss changes.
+    /// Fails if its streams would miss changes, or could show wrong ones.
     pub(in crate::node) fn check_current(&self) -> Result<(), Error> {
+        self.standing.check()?;
         if !self.is_cut_off.load(Ordering::SeqCst) {
             return Ok(());
         }

@@ -145,6 +145,7 @@ pub fn open_replica(
     let hub = Hub::new(applied_state.revision, context.watch_budget.clone(), Bounds::default(), time::seed());
     let replica = Arc::new(Replica::new(group, applier, read_state, Arc::new(hub)));
     replica.time.follow(context.cluster_clock.steady.clone(), applied_state.time, opened_ms);
+    context.disputes.inform(&replica);
     let mut requests = vec![RaftRequest::Attach(replica.clone())];
     let start = GroupStart {
         group,

@@ -326,6 +326,7 @@ impl Router {
     fn check_rate(&self, group: GroupId) -> Result<(), Error> {
         let Some(machine) = self.registry.by_group(group) else { return Ok(()) };
         let Ok(open) = &machine.open else { return Ok(()) };
+        open.replica.standing.check()?;
         open.replica.snapshot_findings.check_log(&machine.record.name)?;
         let Some(rate) = open.replica.read_state().applied.settings.command_rate else { return Ok(()) };
         if !open.replica.is_leader() || open.commands.take(rate, self.context.clock.elapsed_ns()) {

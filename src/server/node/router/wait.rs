@@ -24,7 +24,8 @@ const AT_A_TIME: usize = 256;
 const CAUGHT_UP_MAX: usize = 1_000;
 
 impl Router {
-    /// Waits until a replica has applied all that a read with this consistency must see.
+    /// Waits until a replica has applied all that a read with this consistency must see. Unless the read
+    /// is local, fails in a tie.
     pub async fn wait_consistent(&self, replica: &Replica, consistency: Consistency) -> Result<(), Error> {
         match consistency {
             Consistency::Linearizable | Consistency::Lease if replica.can_read_locally() => Ok(()),
@@ -32,7 +33,7 @@ impl Router {
                 let point = self.read_point(replica.group, consistency == Consistency::Lease).await?;
                 self.wait_readable(replica, point.index).await?;
                 replica.note_time(point, &self.context.clock);
-                Ok(())
+                replica.standing.check()
             }
             Consistency::Local { min_index } => {
                 // A new machine is ready before all its replicas have applied their first input.

@@ -94,7 +94,7 @@ impl Staleness {
     fn check(self, replica: &Replica) -> Result<(), Error> {
         match self {
             Staleness::Ends => replica.check_current(),
-            Staleness::Waits => Ok(()),
+            Staleness::Waits => replica.standing.check(),
         }
     }
 }
@@ -426,6 +426,7 @@ impl Watch {
         let is_plain =
             !self.previous && self.idle.is_none() && !self.server.lifecycle.request_tracker.is_closed();
         let (true, EventSource::Here(local)) = (is_plain, &mut self.source) else { return None };
+        local.replica.standing.check().ok()?;
         let Poll::Ready(step) = local.watcher.as_mut()?.poll(waker) else {
             return local.staleness.check(&local.replica).is_ok().then_some(Poll::Pending);
         };
@@ -501,6 +502,7 @@ impl LocalWatch {
     /// Waits for the next update. Cancel safe: none is lost if the future is dropped.
     pub async fn next(&mut self) -> Result<SourceUpdate, Error> {
         loop {
+            self.replica.standing.check()?;
             if let Some(reading) = &mut self.reading {
                 let ended = reading.await;
                 self.reading = None;

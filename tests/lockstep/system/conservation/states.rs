@@ -92,8 +92,11 @@ fn compare_by_volume(drill: &mut Drill) {
     drill.start_teller();
     let client = drill.system.cluster.client_of(drill.nodes[0]);
     for _ in 0..6 {
-        WAIT.until_ok("a large command is answered", || {
-            finish(client.apply(VAULT, deposit_command(0, &[0; 512 << 10]))).map_err(|why| why.to_string())
+        WAIT.until_ok("a large command is answered, or the comparison has found a tie", || {
+            match finish(client.apply(VAULT, deposit_command(0, &[0; 512 << 10]))) {
+                Err(why) if !why.to_string().contains("replicas are tied") => Err(why.to_string()),
+                _ => Ok(()),
+            }
         });
     }
     drill.hold(TIE);

@@ -342,10 +342,13 @@ impl Deliveries {
     }
 }
 
-/// Whether an operator has paused the outbox, or the replica is halted or rolls back.
+/// Whether an operator has paused the outbox, or the replica is halted, is tied or rolls back.
 fn is_held(sender: &Sender, state: &ReadState) -> Result<bool, Fault> {
     let is_paused = outbox::summary(&*state.view)?.is_some_and(|summary| summary.is_paused);
-    Ok(is_paused || state.applied.is_rolling_back || sender.replica.halted().is_some())
+    Ok(is_paused
+        || state.applied.is_rolling_back
+        || sender.replica.halted().is_some()
+        || sender.replica.standing.is_tied())
 }
 
 /// Fails between the crash that fires a guard and the guard's rollback, when no timer or reply would run.
