@@ -337,6 +337,8 @@ pub struct LaterSettings {
     pub backup_key_file: Option<PathBuf>,
     /// `backup.key_command`
     pub backup_key_command: Option<String>,
+    /// `backup.unencrypted`
+    pub backup_unencrypted: Option<bool>,
     /// `hold_version_ms`
     pub hold_version_ms: Option<u64>,
     /// `insecure`
@@ -571,11 +573,12 @@ impl ConfigReader<'_> {
                 }
                 "key_file" => self.later.backup_key_file = self.path("backup.key_file", value),
                 "key_command" => self.later.backup_key_command = self.text("backup.key_command", value),
+                "unencrypted" => self.later.backup_unencrypted = self.truth("backup.unencrypted", value),
                 _ => self.setting(
                     &mut backup.times,
                     key,
                     value,
-                    "to, archive_log, archive_every_ms, key_file, key_command, ",
+                    "to, archive_log, archive_every_ms, key_file, key_command, unencrypted, ",
                 ),
             }
         }
@@ -808,6 +811,8 @@ const BACKUP_EXAMPLE: &str = r#"
 # Encrypt the backups with the key in a file, or else with the one that a command prints.
 #key_file = "/etc/statehouse/backup.key"
 #key_command = "vault kv get -field=key secret/statehouse"
+# Begin a location in S3 without a key. Whoever can read the bucket then has all data and secrets.
+#unencrypted = false
 "#;
 
 /// Returns an example configuration file: every setting with its meaning, default and range, commented out.

@@ -116,7 +116,7 @@ const DRIVES_THE_ENGINE: [&str; 4] = [
 const FOREIGN: [Foreign; 13] = [
     Foreign {
         path: &["object_store"],
-        only_in: &["src/server/backup/store.rs"],
+        only_in: &["src/server/backup/store.rs", "src/server/backup/store/"],
         tests_may: false,
         instead: "go through backup::store",
     },

@@ -27,10 +27,10 @@ use crate::time;
 #[command(after_help = "Each backup stores only the data that earlier ones lack. S3 is configured by \
         AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL. With `serve --backup`, \
         the nodes take backups themselves.\n\nExamples:\n  statehouse backup /var/backups/statehouse\n  \
-        statehouse backup s3://backups/production --machine kv --keep 7\n  statehouse backup \
+        statehouse backup s3://backups/production --key-file backup.key --keep 7\n  statehouse backup \
         /var/backups/statehouse --every 1h --keep 48 --archive-log\n  statehouse backup \
         /var/backups/statehouse --list\n  statehouse backup /var/backups/statehouse --delete \
-        20261224T183000.000Z\n  statehouse backup s3://backups/encrypted --key-file backup.key")]
+        20261224T183000.000Z\n  statehouse backup /var/backups/statehouse --machine kv")]
 #[command(group = ArgGroup::new("instead").conflicts_with_all(["machine", "keep", "every"]))]
 #[command(group = ArgGroup::new("deletion").args(["delete", "delete_cluster"]))]
 pub struct Backup {
@@ -69,6 +69,9 @@ pub struct Backup {
     remove_key: Option<String>,
     #[command(flatten)]
     key: KeyOptions,
+    /// Begin a location in S3 without a key; whoever can read the bucket then has all data and secrets
+    #[arg(long, conflicts_with = "key")]
+    unencrypted: bool,
     /// Do not ask before deleting
     #[arg(long, short, requires = "deletion")]
     yes: bool,
@@ -111,7 +114,12 @@ impl Backup {
         if let Some(id) = &self.remove_key {
             return keys::remove(global, &open()?, id).await;
         }
-        let (client, repository) = (global.client()?, self.key.apply(Repository::create(&self.location)?)?);
+
+        let client = global.client()?;
+        let mut repository = self.key.apply(Repository::create(&self.location)?)?;
+        if self.unencrypted {
+            repository = repository.unencrypted();
+        }
         let options = SaveOptions { machine: self.machine, keep: self.keep.map(|keep| keep as usize) };
         let Some(every_ms) = self.every else {
             let summary = backup::save(&client, &repository, &options, &progress(global)).await?;
@@ -306,6 +314,9 @@ pub struct NodeBackups {
     /// Encrypt the backups with the key that this command for `sh` prints
     #[arg(long, value_name = "COMMAND")]
     backup_key_command: Option<String>,
+    /// Begin a location in S3 without a key; whoever can read the bucket then has all data and secrets
+    #[arg(long)]
+    backup_unencrypted: bool,
 }
 
 impl NodeBackups {
@@ -320,11 +331,19 @@ impl NodeBackups {
         }
         let key = keys::key_of(self.backup_key_file.as_ref(), self.backup_key_command.as_ref())
             .or_else(|| keys::key_of(later.backup_key_file.as_ref(), later.backup_key_command.as_ref()));
+        let is_unencrypted = self.backup_unencrypted || later.backup_unencrypted == Some(true);
+        if is_unencrypted && key.is_some() {
+            anyhow::bail!(Usage(
+                "the backups have a key, and are also to be unencrypted: leave one out".into()
+            ));
+        }
+
         let interval_ms = self.archive_every.or(later.backup_archive_every_ms);
         let archive_log = self.archive_log || file.archive_log == Some(true);
         let Some(location) = self.backup.as_ref().or(file.to.as_ref()) else {
             if archive_log
                 || key.is_some()
+                || is_unencrypted
                 || interval_ms.is_some()
                 || self.backup_every.is_some()
                 || self.backup_keep.is_some()
@@ -338,6 +357,9 @@ impl NodeBackups {
             SaveOptions { machine: None, keep: Some(self.backup_keep.unwrap_or(file.times.keep) as usize) };
         let every = Duration::from_millis(self.backup_every.unwrap_or(file.times.every_ms));
         let mut repository = keys::with_node_key(Repository::create(location)?, key)?;
+        if is_unencrypted {
+            repository = repository.unencrypted();
+        }
         if let Some(interval_ms) = interval_ms {
             repository = repository.with_log_interval(Duration::from_millis(interval_ms));
         }

@@ -1,9 +1,10 @@
 //! Cuts the data of a backup into chunks, and stores those that are new.
 //!
 //! A chunk that exists is read before a backup relies on it, and written again if it is damaged. Only a
-//! schedule relies unread on the chunks of its last backup, because it verifies a share of them each time.
+//! schedule relies unread on the chunks of its last backup, because it verifies a share of them each time. An
+//! old chunk is always read, and renewed.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use bytes::{Bytes, BytesMut};
 use fastcdc::v2020::FastCDC;
@@ -12,6 +13,7 @@ use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 
 use super::OnProgress;
+use super::renewal::Renewal;
 use super::repository::{REQUESTS_MAX, Repository, chunk_object};
 use crate::error::Error;
 
@@ -26,25 +28,32 @@ pub(super) const PENDING_BYTES_MAX: usize = REQUESTS_MAX * CHUNK_BYTES + CHUNK_B
 pub(super) struct ChunkWriter<'a> {
     repository: &'a Repository,
     progress: OnProgress<'a>,
+    renewal: Renewal,
     known: Mutex<Known>,
 }
 
 struct Known {
-    /// The hashes of the chunks in the repository, except those that were found damaged.
-    listed: HashSet<Bytes>,
+    /// When the chunks in the repository were written, except those that were found damaged.
+    listed: HashMap<Bytes, i64>,
     /// The hashes of the chunks on which the backup can rely, once all of its writes have ended.
     intact: HashSet<Bytes>,
     added_bytes: u64,
 }
 
 impl<'a> ChunkWriter<'a> {
-    pub fn new(
+    /// The `trusted` chunks are not read, unless they are due for the `renewal`.
+    pub async fn new(
         repository: &'a Repository,
         progress: OnProgress<'a>,
-        listed: HashSet<Bytes>,
-        intact: HashSet<Bytes>,
-    ) -> ChunkWriter<'a> {
-        ChunkWriter { repository, progress, known: Mutex::new(Known { listed, intact, added_bytes: 0 }) }
+        renewal: Renewal,
+        trusted: HashSet<Bytes>,
+    ) -> Result<ChunkWriter<'a>, Error> {
+        let listed = repository.chunk_times().await?;
+        let mut intact = trusted;
+        intact.retain(|hash| listed.get(hash).is_some_and(|written_ms| !renewal.is_due(*written_ms)));
+
+        let known = Mutex::new(Known { listed, intact, added_bytes: 0 });
+        Ok(ChunkWriter { repository, progress, renewal, known })
     }
 
     /// The size of the chunks that were written.
@@ -61,27 +70,39 @@ impl<'a> ChunkWriter<'a> {
 
     /// Reads those of the chunks that exist and are not yet known to be intact.
     async fn verify(&self, hashes: &[Bytes]) {
-        let unread: HashSet<Bytes> = {
+        let unread: HashMap<Bytes, i64> = {
             let Known { listed, intact, .. } = &*self.known.lock();
-            hashes.iter().filter(|hash| listed.contains(*hash) && !intact.contains(*hash)).cloned().collect()
+            let unknown = hashes.iter().filter(|hash| !intact.contains(*hash));
+            unknown.filter_map(|hash| Some((hash.clone(), *listed.get(hash)?))).collect()
         };
-        let repository = self.repository;
-        let reads =
-            stream::iter(unread).map(|hash| async move { (hash.clone(), repository.chunk(hash).await) });
+
+        let reads = stream::iter(unread).map(|(hash, written_ms)| async move {
+            (hash.clone(), self.read_and_renew(hash, written_ms).await)
+        });
         let mut reads = reads.buffered(REQUESTS_MAX).boxed();
         while let Some((hash, read)) = reads.next().await {
             match read {
-                Ok(chunk) => {
-                    (self.progress)("verifying", chunk.len() as u64);
+                Ok(()) => {
                     self.known.lock().intact.insert(hash);
                 }
-                Err(_) => {
-                    let chunk = format!("{}/{}", repository.location(), chunk_object(&hash));
-                    tracing::warn!("{chunk} is damaged or unreadable: the new backup does not rely on it");
+                Err(why) => {
+                    let chunk = format!("{}/{}", self.repository.location(), chunk_object(&hash));
+                    tracing::warn!(%why, "the new backup does not rely on {chunk}");
                     self.known.lock().listed.remove(&hash);
                 }
             }
         }
+    }
+
+    async fn read_and_renew(&self, hash: Bytes, written_ms: i64) -> Result<(), Error> {
+        let name = chunk_object(&hash);
+        let chunk = self.repository.chunk(hash).await?;
+        (self.progress)("verifying", chunk.len() as u64);
+
+        if self.renewal.is_due(written_ms) {
+            self.repository.objects.renew(&name, chunk).await?;
+        }
+        Ok(())
     }
 
     /// Takes the chunks from `pending` whose end does not depend on later bytes. Stores those that are new or

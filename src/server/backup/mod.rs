@@ -11,6 +11,7 @@
 //! - `cipher`: encrypts objects; `keys`: the keys of a location
 //! - `repository`: the objects of backups; `rows`: the format of a machine's state
 //! - `coverage`: the times that can be restored; `verify`: finds damage; `prune`: deletes backups
+//! - `renewal`: keeps shared objects young; `readiness`: whether any backup can be restored
 //! - `save`: takes a backup; `chunks`: stores its data; `archive`: copies the log; `schedule`: repeats both
 //! - `cut`: consistent cuts; `tails`: adds one to a backup; `host_rows`: reads the references in a state
 //! - `selection`: chooses the backup for a restore; `plan`: and the end of each log; `restore`: brings it
@@ -33,6 +34,8 @@ mod location;
 mod lock;
 mod plan;
 mod prune;
+mod readiness;
+mod renewal;
 mod repository;
 mod restore;
 pub mod rows;

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `backups/ID.manifest` | a [`Manifest`] with its [`Cut`], written last |
 //! | `backups/ID.coverage` | its [`Coverage`], rewritten as long as the archived log continues it |
-//! | `backups/ID.key` | see `keys` |
+//! | `backups/ID.key`, `backups/ID.key-copy` | see `keys` |
 //! | `chunks/HH/HASH` | a part of a state or a component, which backups share |
 //! | `log/CLUSTER-GROUP/FIRST-LAST` | a [`LogSegment`] of these indexes, perhaps with a hash |
 //! | `tails/CLUSTER-GROUP/FIRST-LAST` | the same, for a cut |
@@ -40,6 +40,8 @@ pub struct Repository {
     pub(super) objects: Objects,
     /// Pause between two reads of the logs that are archived here.
     pub(super) log_interval: Duration,
+    /// Whether a new location in S3 may do without a key.
+    pub(super) may_begin_plain: bool,
 }
 
 /// The manifests of a repository, with their coverage.
@@ -154,12 +156,16 @@ pub(super) fn ids<'a>(listed: &'a [(String, i64)], extension: &'a str) -> impl I
 impl Repository {
     /// Opens the backups at `DIR` or `s3://BUCKET/PREFIX`. S3 is configured by the variables `AWS_*`.
     pub fn open(location: &str) -> Result<Repository, Error> {
-        Ok(Repository { objects: Objects::open(location, false)?, log_interval: LOG_INTERVAL })
+        Objects::open(location, false).map(Repository::of)
     }
 
     /// Like [`open`](Repository::open), but creates a missing directory.
     pub fn create(location: &str) -> Result<Repository, Error> {
-        Ok(Repository { objects: Objects::open(location, true)?, log_interval: LOG_INTERVAL })
+        Objects::open(location, true).map(Repository::of)
+    }
+
+    fn of(objects: Objects) -> Repository {
+        Repository { objects, log_interval: LOG_INTERVAL, may_begin_plain: false }
     }
 
     /// Has a schedule archive the log at another interval. [`Schedule`](super::Schedule) is
@@ -231,11 +237,16 @@ impl Repository {
 
     /// The hashes of all chunks.
     pub(super) async fn chunks(&self) -> Result<HashSet<Bytes>, Error> {
-        let hash_of = |(name, _): (String, i64)| {
+        Ok(self.chunk_times().await?.into_keys().collect())
+    }
+
+    /// The time of each chunk's last write, by its hash.
+    pub(super) async fn chunk_times(&self) -> Result<HashMap<Bytes, i64>, Error> {
+        let parse = |(name, written_ms): (String, i64)| {
             let hash = hex::decode(name.rsplit('/').next()?).ok()?;
-            (hash.len() == blake3::OUT_LEN && chunk_object(&hash) == name).then(|| hash.into())
+            (hash.len() == blake3::OUT_LEN && chunk_object(&hash) == name).then(|| (hash.into(), written_ms))
         };
-        Ok(self.objects.list("chunks").await?.into_iter().filter_map(hash_of).collect())
+        Ok(self.objects.list("chunks").await?.into_iter().filter_map(parse).collect())
     }
 
     /// The chunks of a content, in order.

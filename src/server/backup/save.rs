@@ -12,6 +12,7 @@ use super::chunks::{ChunkWriter, PENDING_BYTES_MAX};
 use super::cut::{Cut, encode_manifest, has_deleted};
 use super::host_rows::HostRows;
 use super::lock::{self, locked};
+use super::renewal::Renewal;
 use super::repository::{Repository, chunks_of, manifest_object};
 use super::tails::{NeededEntries, TailWriter};
 use super::unsaved::Unsaved;
@@ -107,6 +108,8 @@ pub(super) async fn save_for(
     progress: OnProgress<'_>,
 ) -> Result<Summary, Error> {
     let SaveContext { holder, log, damaged, logged_until_ms } = context;
+    repository.check_encryption().await?;
+
     let work = async {
         let (mut manifest, deletion_mark) = wanted(cluster, options).await?;
         prepare_encryption(repository, ClusterVersion(manifest.cluster_version)).await?;
@@ -114,20 +117,19 @@ pub(super) async fn save_for(
         let mut warnings = Vec::from_iter(inventory.errors().map(ToString::to_string));
         let newest_ms = inventory.backups.last().map_or(0, |backup| backup.time_ms);
         let before = inventory.backups.into_iter().rfind(|backup| backup.is_in_series_with(&manifest));
-        let (before, listed) = (before.unwrap_or_default(), repository.chunks().await?);
-        let mut intact = HashSet::new();
-        if let Some(damaged) = damaged {
-            intact = chunks_of(std::slice::from_ref(&before));
-            intact.retain(|hash| listed.contains(hash) && !damaged.contains(hash));
-        }
+        let before = before.unwrap_or_default();
         manifest.interim = matches!(log, LogUse::Interim(_));
+
+        let renewal = if manifest.interim { Renewal::NONE } else { Renewal::now(repository).await? };
+        let trusted = damaged.map(|damaged| &chunks_of(std::slice::from_ref(&before)) - damaged);
+        let chunks = ChunkWriter::new(repository, progress, renewal, trusted.unwrap_or_default()).await?;
+
         let (former_cut, mut cut) = (inventory.cuts.remove(&before.id()), None);
         let former_mark = former_cut.as_ref().map_or(0, |cut| cut.deletion_mark);
         let has_accounts = ClusterVersion(manifest.cluster_version) >= ClusterVersion::ACCOUNTS;
         // An interim backup keeps earlier states, which it cannot bring to a cut unless they had one.
         let stores_tails =
             has_accounts && (former_cut.is_some() || !manifest.interim || !manifest.only.is_empty());
-        let chunks = ChunkWriter::new(repository, progress, listed, intact);
         let saver = Saver::new(cluster, &manifest, context, chunks, stores_tails, progress);
         if stores_tails {
             let writer = TailWriter::new(&saver, repository, former_cut.unwrap_or_default());
@@ -137,6 +139,10 @@ pub(super) async fn save_for(
             saver.machines(&mut manifest, &before).await?;
         }
         saver.modules(repository, &mut manifest, &before).await?;
+        if let Some(cut) = &cut {
+            renewal.renew_tails(repository, cut).await?;
+        }
+
         // A restore from its kept states would end at the first entry with a later time.
         if manifest.moment_ms() + CLOCK_STEP_MS < logged_until_ms {
             return Err(Error::Unavailable(format!(
@@ -159,14 +165,14 @@ pub(super) async fn save_for(
     locked(&repository.objects, (lock::WRITE, holder), Box::pin(work)).await
 }
 
-/// Gives a new location its data key, unless the cluster may still go back to a release that could not
-/// restore an encrypted backup. The caller has the write lock.
+/// Stores the location's data key, unless the cluster may still go back to a release that could not restore
+/// an encrypted backup. The caller has the write lock.
 async fn prepare_encryption(repository: &Repository, present: ClusterVersion) -> Result<(), Error> {
     let needed = ClusterVersion::ENCRYPTED_BACKUPS;
     if repository.is_encrypted() && present < needed {
         return Err(Error::FailedPrecondition(needed.missing("encrypted backups", present)));
     }
-    repository.objects.establish_key().await
+    repository.objects.store_keys(present).await
 }
 
 /// Whether a new backup has the contents of the one before it, and the clock was not set back in between.

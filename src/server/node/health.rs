@@ -237,6 +237,10 @@ impl Health {
     fn backup_problem(&self) -> Option<Problem> {
         let health = &self.context.metrics.health;
         let failure = health.backup_error.lock().as_ref().map(|why| format!("the last backup failed: {why}"));
+        if let Some(why) = health.backup_loss.lock().as_ref() {
+            let failure = failure.map(|failure| format!(". Also, {failure}")).unwrap_or_default();
+            return Some(Problem::Failure(format!("no backup can be restored: {why}{failure}")));
+        }
         failure.or_else(|| health.backup_damage.lock().clone()).map(Problem::Warning)
     }
 

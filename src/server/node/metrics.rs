@@ -178,6 +178,8 @@ pub struct HealthMetrics {
     pub standby_lag: Gauge,
     /// The damage that the last verification of the backups found.
     pub backup_damage: Mutex<Option<String>>,
+    /// Why none of the backups can be restored.
+    pub backup_loss: Mutex<Option<String>>,
 }
 
 impl HealthMetrics {

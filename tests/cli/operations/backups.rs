@@ -335,7 +335,7 @@ fn backups_go_to_s3_and_come_back() {
         run_with(command.env_remove("AWS_ENDPOINT_URL_S3").env_remove("AWS_SESSION_TOKEN"), b"")
     };
     let location = "s3://bucket/of/cluster/";
-    WAIT.until("the server answers", || run("a secret", &["backup", location]).code == 0);
+    WAIT.until("the server answers", || run("a secret", &["backup", location, "--unencrypted"]).code == 0);
     let large = put_large(&node, 0);
     run("a secret", &["backup", location, "--keep", "1"]).ok();
     assert_eq!(run("a secret", &["backup", location, "--list"]).ok().lines().count(), 2);

@@ -41,6 +41,7 @@ pub(super) type Producer = Box<dyn FnOnce(&mut dyn Write) -> Result<(), Error> +
 impl Backups {
     /// Takes a step of a backup on this node.
     pub async fn export_here(self: &Arc<Self>, step: ExportStep) -> Result<StepResponse, Error> {
+        self.check_saved_state(&step)?;
         match step {
             ExportStep::Describe(_) => {
                 // First, so that the catalog has all changes up to this time, even if the node then stalls.
@@ -49,8 +50,10 @@ impl Backups {
                 let created = created_machines(&*self.catalog.replica.read_state().view)?;
                 let applied = 1 + created.saturating_sub(self.catalog.load().machines.len() as u64);
                 let followed = self.catalog.load().followed;
+                let manifest = self.manifest(wall_ms);
+                self.confirm_catalog_state().await?;
                 Ok(StepResponse {
-                    manifest: Some(self.manifest(wall_ms)),
+                    manifest: Some(manifest),
                     head: followed.map(|cluster| cluster.to_be_bytes().to_vec()).unwrap_or_default().into(),
                     applied,
                     ..StepResponse::default()
@@ -147,10 +150,15 @@ impl Backups {
         self.refuse_damaged(replica.group).await?;
         let backups = self.clone();
         if request.only_small {
-            return background::run("backup", move || backups.small_state(&machine)).await?;
+            let response = background::run("backup", move || backups.small_state(&machine)).await??;
+            if !response.head.is_empty() {
+                self.confirm_state(replica.group, &AppliedState::decode(&response.head)?).await?;
+            }
+            return Ok(response);
         }
         let (applied_state, producer) =
             background::run("backup", move || backups.pin_state(&machine)).await??;
+        self.confirm_state(replica.group, &applied_state).await?;
         Ok(StepResponse { head: applied_state.encode().into(), ..self.begin_export(producer, archiver)? })
     }
 
@@ -164,6 +172,7 @@ impl Backups {
         let group = machine.record.group();
         let LastGood { applied_state, present, producer } =
             background::run("backup", move || backups.last_good(&machine, archiver)).await??;
+        self.confirm_state(group, &present).await?;
         if let Some(archiver) = archiver {
             self.share_hold(group, archiver);
         }
@@ -314,7 +323,14 @@ impl Backups {
         let applied_state = replica.read_state().applied;
         let end = if request.hold_only { after } else { applied_state.index };
         let response = self.read_segment(group, after, end).await?;
-        let head = response.log.as_ref().map(|_| applied_state.encode().into()).unwrap_or_default();
+
+        // The hash is of use only if it follows the segment's last entry.
+        let last = response.log.as_ref().and_then(|segment| segment.entries.last()).map(|entry| entry.index);
+        if last != Some(applied_state.index.0) {
+            return Ok(response);
+        }
+        let head = self.confirmed_head(group, &applied_state).await;
+        self.check_saved_state(&ExportStep::Log(request))?;
         Ok(StepResponse { head, ..response })
     }
 

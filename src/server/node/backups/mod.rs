@@ -4,6 +4,7 @@
 //! - `export`, `import`: the steps of a backup and of a restore; `transfers`: those in progress
 //! - `last_good`: exports a resident machine that cannot be saved; `resident_import`: proves a restored one
 //! - `scheduled`: records the events of the node's schedule
+//! - `majority`: keeps wrong replicas out of backups; `readiness`: watches whether one can be restored
 //! - `deletion`: lets archivers finish with a machine that is deleted
 //! - `other_replicas`: lets archivers go on with the log of another replica
 //! - `many_logs`: tells archivers which of many logs have new entries
@@ -16,9 +17,11 @@ mod export;
 mod follow;
 mod import;
 mod last_good;
+mod majority;
 mod many_logs;
 mod other_replicas;
 mod promote;
+mod readiness;
 pub mod recover;
 mod resident_import;
 mod scheduled;
@@ -34,10 +37,12 @@ use prost::Message;
 use tokio::sync::watch;
 
 pub use self::promote::{Promotion, PromotionRequest};
+pub(in crate::node) use self::readiness::ReadinessWatch;
 use self::transfers::Transfers;
 use super::base::Base;
 use super::cluster::reconcile::Reconciler;
 use super::config::NodeConfig;
+use super::consistency::ConsistencyChecker;
 use super::leases::Leases;
 use super::lifecycle::Lifecycle;
 use super::local_catalog::LocalCatalog;
@@ -55,7 +60,7 @@ use crate::backup::follow::ArchiveReader;
 use crate::backup::{ExportStep, ImportStep};
 use crate::entry::{Entry, EntryKind, GroupLog, HardState, LogWrite, Membership};
 use crate::error::{Error, Fault};
-use crate::id::{ClusterVersion, Digest, GroupId, Index, NodeId, ReplicaId, Term};
+use crate::id::{ClusterVersion, Digest, GroupId, Index, NodeId, ReplicaId, StateHash, Term};
 use crate::machine::aging::TimeGap;
 use crate::machine::batch::Batch;
 use crate::messages::backup::{ExportRequest, ImportRequest, Piece, StepResponse};
@@ -85,6 +90,9 @@ pub(in crate::node) struct Backups {
     leases: Arc<Leases>,
     users: Arc<Users>,
     reconciler: Arc<Reconciler>,
+    consistency: Arc<ConsistencyChecker>,
+    /// The last hash of the catalog that a majority has confirmed.
+    confirmed_catalog: Mutex<Option<StateHash>>,
     pub transfers: Transfers,
     /// For each module of a restored machine, whether it imports `messages`.
     message_importers: Mutex<HashMap<Digest, bool>>,
@@ -95,6 +103,7 @@ pub(in crate::node) struct Backups {
 }
 
 impl Backups {
+    #[expect(clippy::too_many_arguments, reason = "a part names each part that it uses")]
     pub fn new(
         base: &Base,
         router: &Arc<Router>,
@@ -103,6 +112,7 @@ impl Backups {
         leases: &Arc<Leases>,
         users: &Arc<Users>,
         reconciler: &Arc<Reconciler>,
+        consistency: &Arc<ConsistencyChecker>,
     ) -> Backups {
         Backups {
             id: base.id,
@@ -120,6 +130,8 @@ impl Backups {
             leases: leases.clone(),
             users: users.clone(),
             reconciler: reconciler.clone(),
+            consistency: consistency.clone(),
+            confirmed_catalog: Mutex::default(),
             transfers: Transfers::default(),
             message_importers: Mutex::default(),
             followed_archive: tokio::sync::Mutex::default(),
@@ -141,16 +153,25 @@ impl Backups {
             ExportStep::HoldLogs(request) => return self.hold_logs(request).await,
             _ => return Box::pin(self.export_here(step)).await,
         };
-        let serves = self
-            .registry
-            .by_group(GroupId(group))
-            .is_some_and(|machine| machine.serving().is_ok() && !machine.is_read_elsewhere());
+        self.check_saved_state(&step)?;
+
         let catalog = self.catalog.load_full();
-        let response = match catalog.machine_of(GroupId(group)) {
-            Some(record) if !serves && !self.peers.replicas_elsewhere(record).is_empty() => {
-                self.router.ask_any(record, forwarded()).await.and_then(step_response)
-            }
-            _ => Box::pin(self.export_here(step.clone())).await,
+        let record_elsewhere = || {
+            let machine = self.registry.by_group(GroupId(group));
+            let serves =
+                machine.is_some_and(|machine| machine.serving().is_ok() && !machine.is_read_elsewhere());
+            let record = catalog.machine_of(GroupId(group));
+            record.filter(|record| !serves && !self.peers.replicas_elsewhere(record).is_empty())
+        };
+        let response = match record_elsewhere() {
+            Some(record) => self.router.ask_any(record, forwarded()).await.and_then(step_response),
+            None => match (Box::pin(self.export_here(step.clone())).await, record_elsewhere()) {
+                // The vote on the state has halted this node's replica.
+                (Err(Error::Unavailable(_)), Some(record)) => {
+                    self.router.ask_any(record, forwarded()).await.and_then(step_response)
+                }
+                (response, _) => response,
+            },
         };
         match (response, step) {
             (Err(why @ Error::NotFound(_)), ExportStep::Log(request)) => {

@@ -5,11 +5,13 @@
 //! - `verify`: compares the replicas of a machine on demand
 //! - `vote`: collects the hashes of the voters; `tally`: counts them
 //! - `review`: votes regularly, and halts, resumes or waits; `break_tie`: lets an operator decide
+//! - `majority`: confirms a hash for a backup
 //! - `explain`: finds where a halted replica diverged
 //! - `reseed`: rebuilds it from the leader's state
 
 mod break_tie;
 mod explain;
+mod majority;
 mod reseed;
 mod review;
 mod tally;

@@ -9,7 +9,7 @@ use crate::backup::{BackupEndpoint, ExportStep, ImportStep, Repository, Schedule
 use crate::error::Error;
 use crate::machine::outbox::Accounts;
 use crate::messages::backup::StepResponse;
-use crate::node::backups::{Promotion, PromotionRequest};
+use crate::node::backups::{Promotion, PromotionRequest, ReadinessWatch};
 use crate::node::following::{StandbyPhase, StandbyReport};
 
 /// How often the schedule of a standby looks whether it was promoted.
@@ -33,8 +33,17 @@ impl Node {
                 }
             }
             let stop = async move { drop(stopping.wait_for(|stopping| *stopping).await) };
-            let report = |event: ScheduleEvent| node.parts.backups.record_backup(event);
-            if let Err(why) = schedule.run_until(&node, &repository, node.id().0, &report, stop).await {
+            let readiness = ReadinessWatch::new(&node.parts.backups, &repository);
+            let report = |event: ScheduleEvent| {
+                readiness.note(&event);
+                node.parts.backups.record_backup(event);
+            };
+
+            let stopped = tokio::select! {
+                stopped = schedule.run_until(&node, &repository, node.id().0, &report, stop) => stopped,
+                never = Box::pin(readiness.run()) => match never {},
+            };
+            if let Err(why) = stopped {
                 tracing::warn!(%why, "the backups may lack the last changes before the stop");
             }
         });

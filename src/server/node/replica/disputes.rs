@@ -110,6 +110,9 @@ pub struct Disputes {
     ties: Mutex<BTreeMap<GroupId, KnownTie>>,
     /// The replicas that have halted over a difference.
     suspects: Mutex<BTreeSet<GroupId>>,
+    /// The replicas that have done so since the start, each with the archivers that have asked for a new
+    /// state since. The state that any other has may be from this replica, and wrong.
+    doubted: Mutex<BTreeMap<GroupId, BTreeSet<u64>>>,
     /// Held while the ties are stored, so that the latest ones are written last.
     saving: Mutex<()>,
 }
@@ -150,7 +153,21 @@ impl Disputes {
 
     /// Records that a replica has halted over a difference.
     pub fn suspect(&self, group: GroupId) {
-        self.suspects.lock().insert(group);
+        if self.suspects.lock().insert(group) {
+            self.doubted.lock().insert(group, BTreeSet::new());
+        }
+    }
+
+    /// Whether an archiver may have saved a state from this replica before it halted over a difference.
+    pub fn doubts_saved_state(&self, group: GroupId, archiver: u64) -> bool {
+        self.doubted.lock().get(&group).is_some_and(|archivers| !archivers.contains(&archiver))
+    }
+
+    /// Records that an archiver has asked for the state of a group.
+    pub fn note_new_state(&self, group: GroupId, archiver: u64) {
+        if let Some(archivers) = self.doubted.lock().get_mut(&group) {
+            archivers.insert(archiver);
+        }
     }
 
     pub fn end_suspicion(&self, group: GroupId) {
