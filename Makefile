@@ -95,7 +95,7 @@ build-tests: prepare
 PROJECT_SUITES := $(addprefix test-projects-,rust go python js ts c zig)
 SUITES := check-libraries lint doc manual check-macos test $(PROJECT_SUITES) $(RELEASES:%=test-upgrade-%) $(addprefix test-,auction \
 	system typed sqlite rust go python javascript other-guests programs compilers packages s3 standby way-back disks console deploy libraries bindings peers \
-	closed applications guides capacity java public web simulation clients kubernetes races interpreter crate install package)
+	closed applications guides capacity plateau java public web simulation clients kubernetes races interpreter crate install package)
 
 .PHONY: test-all
 test-all: ## run every check and suite, and list their results (as root; hours; SUITES='test-s3 test-go' selects)
@@ -306,6 +306,10 @@ test-guides: prepare ## follow the README and the guides' examples, and fill the
 .PHONY: test-capacity
 test-capacity: prepare ## keep a machine busy until doctor warns of it
 	$(CARGO_TEST) --test cli -- --ignored operations::capacity
+
+.PHONY: test-plateau
+test-plateau: prepare ## send steady commands for PLATEAU_MINUTES=60, and check that the memory stops growing
+	$(CARGO_TEST) --test cli -- --ignored --nocapture operations::memory::plateau
 
 .PHONY: test-auction
 test-auction: prepare ## drive examples/auction and the React hooks in headless Chromium

@@ -3,20 +3,27 @@
 //! Shares alone cannot bound a process. Running instances, connections, the filters of files and the
 //! allocator's spare pages take memory too, and their needs depend on the load. So a node also measures its
 //! process. Near the budget it halves the shares, up to three times: caches then evict, and most queues
-//! refuse sooner.
+//! refuse sooner. The budget and the shares follow the limit of a container that is resized.
 //!
 //! Promises: no share is ever zero, so work goes on. A budget changes the speed of calls and their
 //! admission, never a result in the log.
 //!
 //! # Layout
+//! - `parts`: measures each use of memory, for the metrics
+//! - `room`: admits work that belongs to no share, such as a compilation
 //! - `system`: the limit and the use of this process, as the operating system reports them
 
+mod parts;
+mod room;
 mod system;
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
+
+pub use self::parts::{measure_parts, register_part};
+pub use self::room::{ChildMemory, Shortage, check_room, make_room};
 
 const MIB: usize = 1 << 20;
 
@@ -24,25 +31,59 @@ const MIB: usize = 1 << 20;
 pub const BUDGET_BYTES_MIN: u64 = 256 << 20;
 /// The part of a budget that an idle node takes. The shares divide the rest.
 const BASE_BYTES: usize = 64 * MIB;
+/// Assumed on a system that reports neither its memory nor a limit.
+const UNKNOWN_BYTES: usize = 4 << 30;
 /// From this percent of the budget on, memory is short. The rest is for the next moments, for the kernel,
 /// and for the pages of the program and of compiled modules.
 pub const SHORT_PERCENT: usize = 80;
 /// How often the shares can be halved.
 pub const HALVINGS_MAX: u32 = 3;
 
-static BUDGET_BYTES: OnceLock<usize> = OnceLock::new();
+static BUDGET: OnceLock<ProcessBudget> = OnceLock::new();
 static HALVINGS: AtomicU32 = AtomicU32::new(0);
 static CACHES: Mutex<Vec<Weak<dyn Evictable>>> = Mutex::new(Vec::new());
 
-/// The budget of this process: the memory of its computer or container, unless a lower one was set.
-pub fn budget_bytes() -> usize {
-    *BUDGET_BYTES.get_or_init(system::available_bytes)
+struct ProcessBudget {
+    /// The operator's limit.
+    wanted_bytes: usize,
+    initial_bytes: usize,
+    present_bytes: AtomicUsize,
 }
 
-/// The memory that this process uses, and the most that it can use now: its budget, or less if other
-/// programs have taken the computer's memory. `None` if the system does not report it.
+impl ProcessBudget {
+    fn new(wanted_bytes: usize) -> ProcessBudget {
+        let initial_bytes = wanted_bytes.min(system::available_bytes().unwrap_or(UNKNOWN_BYTES));
+        ProcessBudget { wanted_bytes, initial_bytes, present_bytes: initial_bytes.into() }
+    }
+
+    fn get() -> &'static ProcessBudget {
+        BUDGET.get_or_init(|| ProcessBudget::new(usize::MAX))
+    }
+}
+
+/// The budget of this process: the memory of its computer or container, unless a lower one was set.
+pub fn budget_bytes() -> usize {
+    ProcessBudget::get().present_bytes.load(Ordering::Relaxed)
+}
+
+/// Reads the system's limit again. If that changes the budget, it fits all caches and returns the former
+/// budget. A limit that cannot be read changes nothing.
+pub fn follow_limit() -> Option<usize> {
+    let budget = ProcessBudget::get();
+    let present_bytes = budget.wanted_bytes.min(system::available_bytes()?);
+    let former_bytes = budget.present_bytes.swap(present_bytes, Ordering::Relaxed);
+    if former_bytes == present_bytes {
+        return None;
+    }
+
+    fit_caches();
+    Some(former_bytes)
+}
+
+/// The memory that this process and its compilers use, and the most that they can use now: the budget, or
+/// less if other programs have taken the computer's memory. `None` if the system does not report it.
 pub fn used_and_usable_bytes() -> Option<(usize, usize)> {
-    let used_bytes = system::used_bytes()?;
+    let used_bytes = room::used_bytes()?;
     let obtainable_bytes = system::free_bytes().map_or(usize::MAX, |free_bytes| used_bytes + free_bytes);
     Some((used_bytes, budget_bytes().min(obtainable_bytes)))
 }
@@ -50,10 +91,11 @@ pub fn used_and_usable_bytes() -> Option<(usize, usize)> {
 /// Limits the memory of this process's nodes to `bytes`, instead of that of the computer or its container.
 ///
 /// Call it before anything else of this crate. It returns the budget in force, which is at least 256 MiB,
-/// and at most the memory that the process may use. Once the budget has been used, it no longer changes.
+/// and at most the memory that the process may use. Once the budget has been used, a call changes nothing.
 pub fn set_memory_budget(bytes: u64) -> u64 {
-    let wanted = usize::try_from(bytes.max(BUDGET_BYTES_MIN)).unwrap_or(usize::MAX);
-    *BUDGET_BYTES.get_or_init(|| wanted.min(system::available_bytes())) as u64
+    let wanted_bytes = usize::try_from(bytes.max(BUDGET_BYTES_MIN)).unwrap_or(usize::MAX);
+    BUDGET.get_or_init(|| ProcessBudget::new(wanted_bytes));
+    budget_bytes() as u64
 }
 
 /// A use of memory. All are allocated on demand.
@@ -87,6 +129,8 @@ pub enum Share {
     /// The committed entries that one replica has not applied.
     Backlog,
     UnsentAnswers,
+    /// The large responses of gRPC and of etcd's API, from their assembly until their clients have read them.
+    Responses,
     /// Each of several small records, such as the recent batches and the lines of guests.
     Records,
 }
@@ -113,6 +157,7 @@ impl Share {
             Share::WaitingCommands => (8, 16 * MIB, 256 * MIB),
             Share::Backlog => (6, 16 * MIB, 256 * MIB),
             Share::UnsentAnswers => (4, 8 * MIB, 128 * MIB),
+            Share::Responses => (8, 16 * MIB, usize::MAX),
             Share::Records => (2, 4 * MIB, 64 * MIB),
         }
     }
@@ -123,14 +168,28 @@ impl Share {
         (budget_bytes.saturating_sub(BASE_BYTES) / 100 * percent).clamp(bytes_min, bytes_max)
     }
 
-    /// Its size in this process, for a use that is sized once.
+    /// Its size at the start of this process.
     pub fn planned_bytes(self) -> usize {
+        self.of(ProcessBudget::get().initial_bytes)
+    }
+
+    /// Its size in the present budget, unless memory is short.
+    pub fn full_bytes(self) -> usize {
         self.of(budget_bytes())
+    }
+
+    /// Scales a limit that was set at the start as this share has changed since.
+    pub fn scaled(self, bytes: usize) -> usize {
+        if budget_bytes() == ProcessBudget::get().initial_bytes {
+            return bytes;
+        }
+        let scaled = bytes as u128 * self.full_bytes() as u128 / self.planned_bytes() as u128;
+        usize::try_from(scaled).unwrap_or(usize::MAX)
     }
 
     /// Its size now, which is less while memory is short.
     pub fn bytes(self) -> usize {
-        reduced(self.planned_bytes())
+        reduced(self.full_bytes())
     }
 }
 
@@ -164,10 +223,14 @@ pub fn register<T: Evictable + 'static>(cache: &Arc<T>) {
     caches.push(Arc::<T>::downgrade(cache));
 }
 
-/// Changes the shares, and fits all caches to them. The cache that was registered first comes last, so that
-/// an allocator can return the memory of the others.
+/// Changes the shares, and fits all caches to them.
 pub fn set_halvings(halvings: u32) {
     HALVINGS.store(halvings.min(HALVINGS_MAX), Ordering::Relaxed);
+    fit_caches();
+}
+
+/// The cache that was registered first comes last, so that an allocator can return the memory of the others.
+fn fit_caches() {
     let caches = CACHES.lock().clone();
     caches.iter().rev().filter_map(Weak::upgrade).for_each(|cache| cache.fit());
 }

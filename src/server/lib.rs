@@ -14,6 +14,7 @@ mod http_client;
 pub mod net;
 pub mod node;
 pub mod oidc;
+mod responses;
 pub mod service;
 mod wakeup;
 pub mod watch;

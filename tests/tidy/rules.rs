@@ -35,7 +35,7 @@ const LAYERS: &[&[&[&str]]] = &[
         &["node"],
         &["bindings"],
         &["watch", "catalog", "oidc"],
-        &["net", "backup", "bbolt", "config", "wakeup", "fd_limit", "gzip", "http_client"],
+        &["net", "backup", "bbolt", "config", "wakeup", "fd_limit", "gzip", "http_client", "responses"],
     ],
 ];
 

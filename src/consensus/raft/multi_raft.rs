@@ -95,6 +95,12 @@ impl MultiRaft {
         self.drift_ms = drift_ms;
     }
 
+    /// Changes the limit on the proposals of all groups. There is always room for two batches.
+    #[doc(hidden)]
+    pub fn set_held_bytes_max(&mut self, bytes_max: usize) {
+        self.config.held_bytes_max = bytes_max.max(2 * self.config.batch_bytes_max);
+    }
+
     /// Sets whether the logs of all groups but the catalog's are [copied](Self::copy) from another cluster.
     /// Those groups do not campaign meanwhile.
     #[doc(hidden)]

@@ -1,24 +1,18 @@
 //! The memory that this process uses, and that it may use: the computer's, or less in a container or a
 //! systemd unit.
 
+use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::sync::LazyLock;
 
-/// Assumed on a system that reports neither its memory nor a limit.
-const UNKNOWN_BYTES: usize = 4 << 30;
-
-/// The limit at the first call, in bytes.
-pub fn available_bytes() -> usize {
-    static BYTES: LazyLock<usize> = LazyLock::new(|| {
-        limit(|path| std::fs::read_to_string(path).ok()).or_else(physical_bytes).unwrap_or(UNKNOWN_BYTES)
-    });
-    *BYTES
+/// The present limit, in bytes. `None` if it cannot be read, for example for a lack of file descriptors.
+pub fn available_bytes() -> Option<usize> {
+    limit(|path| std::fs::read_to_string(path)).ok()?.or_else(physical_bytes)
 }
 
-/// The memory of this process that the kernel cannot drop, as it can the pages of files. Only Linux reports
-/// it.
-pub fn used_bytes() -> Option<usize> {
-    let pages = std::fs::read_to_string("/proc/self/statm").ok()?;
+/// The memory of a process that the kernel cannot drop, as it can the pages of files. `process` is an id, or
+/// `self`. Only Linux reports it.
+pub fn used_bytes(process: &str) -> Option<usize> {
+    let pages = std::fs::read_to_string(format!("/proc/{process}/statm")).ok()?;
     let mut fields = pages.split(' ').skip(1).map(|field| field.parse::<usize>().ok());
     let (resident, of_files) = (fields.next()??, fields.next()??);
     Some(resident.saturating_sub(of_files) * rustix::param::page_size())
@@ -42,10 +36,17 @@ fn physical_bytes() -> Option<usize> {
 }
 
 /// The least of the computer's memory and the limits of the process's control groups and their parents.
-fn limit(read: impl Fn(&Path) -> Option<String>) -> Option<usize> {
-    let mut limits =
-        Vec::from_iter(read(Path::new("/proc/meminfo")).and_then(|it| field_bytes(&it, "MemTotal:")));
-    for line in read(Path::new("/proc/self/cgroup")).unwrap_or_default().lines() {
+fn limit(read: impl Fn(&Path) -> io::Result<String>) -> io::Result<Option<usize>> {
+    // Only a file that this process can never read stands for no limit.
+    let read = |path: &Path| match read(path) {
+        Err(why) if matches!(why.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
+            Ok(String::new())
+        }
+        text => text,
+    };
+
+    let mut limits = Vec::from_iter(field_bytes(&read(Path::new("/proc/meminfo"))?, "MemTotal:"));
+    for line in read(Path::new("/proc/self/cgroup"))?.lines() {
         // Above `memory.high`, the kernel slows a process down until it hardly runs.
         let (root, files, group): (_, &[_], _) = match Vec::from_iter(line.splitn(3, ':'))[..] {
             [_, "", group] => ("/sys/fs/cgroup", &["memory.max", "memory.high"], group),
@@ -54,10 +55,11 @@ fn limit(read: impl Fn(&Path) -> Option<String>) -> Option<usize> {
         };
         let groups = Path::new(group.trim_start_matches('/')).ancestors();
         let paths = groups.flat_map(|group| files.iter().map(move |it| Path::new(root).join(group).join(it)));
-        let texts = paths.filter_map(|path| read(&path));
-        limits.extend(texts.filter_map(|text| text.trim().parse::<usize>().ok()));
+        for path in paths {
+            limits.extend(read(&path)?.trim().parse::<usize>().ok());
+        }
     }
-    limits.into_iter().min()
+    Ok(limits.into_iter().min())
 }
 
 #[cfg(test)]
@@ -66,13 +68,23 @@ mod tests {
 
     #[test]
     fn the_memory_is_known_without_files() {
-        assert!(physical_bytes() >= Some(available_bytes()));
+        assert!(physical_bytes() >= Some(available_bytes().unwrap()));
     }
 
     fn limit_with(groups: &str, limits: &[(&str, &str)]) -> Option<usize> {
         let files =
             [limits, &[("/proc/meminfo", "MemTotal:    8 kB\n"), ("/proc/self/cgroup", groups)]].concat();
-        limit(|path| files.iter().find(|file| Path::new(file.0) == path).map(|file| file.1.to_owned()))
+        let find = |path: &Path| files.iter().find(|file| Path::new(file.0) == path);
+        limit(|path| find(path).map(|file| file.1.to_owned()).ok_or(ErrorKind::NotFound.into())).unwrap()
+    }
+
+    #[test]
+    fn a_failed_read_does_not_lift_the_limit() {
+        let read = |path: &Path| match path.to_str() {
+            Some("/proc/meminfo") => Ok("MemTotal:    8 kB\n".to_owned()),
+            _ => Err(io::Error::from_raw_os_error(libc::EMFILE)),
+        };
+        assert!(limit(read).is_err());
     }
 
     #[test]

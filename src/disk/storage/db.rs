@@ -37,6 +37,7 @@ pub use crate::storage::db::sst::{IncomingFile, SortedFile};
 mod compaction;
 mod disk_waits;
 mod files;
+mod memory_use;
 mod options;
 mod sst;
 #[cfg(test)]

@@ -42,6 +42,7 @@ use crate::id::{GroupId, Index};
 use crate::machine::batch::AppliedState;
 use crate::machine::prefixes;
 use crate::machine::view::{Direction, Span, Table, View};
+use crate::memory;
 
 mod buffer;
 mod damage;
@@ -227,6 +228,18 @@ impl StateDb {
     pub fn resize_caches(&self, sizes: CacheSizes) {
         self.db.resize_caches(sizes.block_bytes, sizes.host_block_bytes);
         self.cache.resize(sizes.row_bytes);
+    }
+
+    /// Has the metrics show the memory of the caches and buffers.
+    #[doc(hidden)]
+    pub fn register_memory(self: &Arc<Self>) {
+        memory::register_part("blocks", self, |state| state.db.cached_bytes().0);
+        memory::register_part("host_blocks", self, |state| state.db.cached_bytes().1);
+        memory::register_part("rows", self, |state| state.cache.bytes());
+        memory::register_part("file_indexes", self, |state| state.db.index_bytes(&FAMILIES));
+        memory::register_part("state_buffers", self, |state| {
+            state.db.buffered_bytes(&FAMILIES) + state.buffers.bytes()
+        });
     }
 
     /// A view of a machine's latest rows, which shows later writes, too: for the thread that writes them.

@@ -2,6 +2,9 @@
 //! and time, because some small modules take minutes and gigabytes to compile. The process has the priority
 //! of the calling thread, unless it gives way: see `Urgency`.
 //!
+//! The process counts against the node's budget of memory. When that runs out, the caches shrink first. Then
+//! the compilation begins again on one thread, which needs less, and only then is it refused.
+//!
 //! The parent writes the component to the child's standard input and reads the compiled code from its
 //! standard output. The component was validated before (`validate`). If the compiler crashes nevertheless,
 //! only the child ends, and the upload is refused.
@@ -21,13 +24,14 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use rustix::process::{Resource, Rlimit};
+use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process};
 use wit_component::ComponentEncoder;
 
 pub use self::cache::CodeCache;
 pub use self::local::LocalCompiler;
 use super::engine::{self, Codegen};
 use super::{binary, heap};
+use crate::memory::{self, ChildMemory, Shortage};
 use crate::priority;
 
 /// The hidden subcommand that runs the compiler process.
@@ -44,7 +48,7 @@ const COMPONENTIZE: &str = "componentize";
 /// The exit code of a program that panicked.
 const EXIT_PANICKED: i32 = 101;
 
-/// How often the parent checks whether the child has ended.
+/// How often the parent checks whether the child has ended, and measures its memory.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A process that gives way is checked once in this many looks. It starves if it has run for less than one
@@ -120,7 +124,7 @@ pub enum CompileError {
         /// The limit.
         memory_bytes_max: u64,
     },
-    /// The process could not be run.
+    /// The process could not be run, or the budget of memory had no room for it. The module is not at fault.
     #[error("the compiler process {program} cannot be run: {error}")]
     Process {
         /// The program.
@@ -167,7 +171,7 @@ impl Compiler {
         match self {
             Compiler::InProcess => task_named(task).expect("every constant names a task")(input),
             Compiler::Process { program, limits } => {
-                Parent { program, limits: *limits, task }.run(input, urgency)
+                Parent { program, limits: *limits, task, urgency, is_parallel: true }.run(input)
             }
         }
     }
@@ -199,21 +203,54 @@ fn encode(module: &[u8]) -> Result<Vec<u8>, CompileError> {
     encoded.map_err(|e| CompileError::Refused(format!("{e:#}")))
 }
 
+#[derive(Clone, Copy)]
 struct Parent<'a> {
     program: &'a PathBuf,
     limits: CompileLimits,
     task: &'static str,
+    urgency: Urgency,
+    /// Whether the child compiles several functions at a time.
+    is_parallel: bool,
+}
+
+/// Why a child has not delivered its result.
+enum AttemptError {
+    /// It gave way, and found no idle processor.
+    Starved,
+    /// The budget had no room for it when it had this size.
+    NoRoom {
+        child_bytes: usize,
+        shortage: Shortage,
+    },
+    Failed(CompileError),
+}
+
+impl From<CompileError> for AttemptError {
+    fn from(error: CompileError) -> AttemptError {
+        AttemptError::Failed(error)
+    }
 }
 
 impl Parent<'_> {
-    fn run(&self, component: &[u8], urgency: Urgency) -> Result<Vec<u8>, CompileError> {
-        self.attempt(component, urgency)?.map_or_else(|| self.run(component, Urgency::Normal), Ok)
+    fn run(mut self, component: &[u8]) -> Result<Vec<u8>, CompileError> {
+        loop {
+            match self.attempt(component) {
+                Ok(output) => return Ok(output),
+                Err(AttemptError::Starved) => self.urgency = Urgency::Normal,
+                Err(AttemptError::NoRoom { .. }) if self.is_parallel => self.is_parallel = false,
+                Err(AttemptError::NoRoom { child_bytes, shortage }) => {
+                    let child_mib = child_bytes >> 20;
+                    return Err(self.cannot(&format!("it needs more than {child_mib} MiB, so {shortage}")));
+                }
+                Err(AttemptError::Failed(error)) => return Err(error),
+            }
+        }
     }
 
-    /// Runs the child. Returns `None` if it gave way and starved.
-    fn attempt(&self, component: &[u8], urgency: Urgency) -> Result<Option<Vec<u8>>, CompileError> {
+    /// Runs the child once.
+    fn attempt(&self, component: &[u8]) -> Result<Vec<u8>, AttemptError> {
         let mut child = self.spawn().map_err(|e| self.cannot(&e))?;
-        if urgency == Urgency::GiveWay {
+        if self.urgency == Urgency::GiveWay {
             // The child starts its threads only after it has read its input.
             priority::run_only_when_idle(child.id());
         }
@@ -225,12 +262,15 @@ impl Parent<'_> {
             scope.spawn(move || drop(input.write_all(component)));
             let output = scope.spawn(move || read_all(&mut output));
             let complaints = scope.spawn(move || read_all(&mut complaints));
-            let Some(status) = self.wait(&mut child, urgency)? else { return Ok(None) };
+            let status = self.wait(&mut child).inspect_err(|_| {
+                // The threads above end with the child's pipes. This fails only if it has ended already.
+                drop(child.kill().and_then(|()| child.wait()));
+            })?;
             let read = |thread: thread::ScopedJoinHandle<io::Result<Vec<u8>>>| {
                 thread.join().expect("reading a pipe does not panic").map_err(|e| self.cannot(&e))
             };
             let (output, complaints) = (read(output)?, read(complaints)?);
-            self.judge(status, output, &complaints).map(Some)
+            Ok(self.judge(status, output, &complaints)?)
         })
     }
 
@@ -241,6 +281,7 @@ impl Parent<'_> {
             .arg(self.limits.memory_bytes_max.to_string())
             .arg(self.limits.seconds_max.to_string())
             .env_clear()
+            .envs((!self.is_parallel).then_some(("RAYON_NUM_THREADS", "1")))
             // For a program that was built with a shared RocksDB.
             .envs(std::env::var_os("LD_LIBRARY_PATH").map(|path| ("LD_LIBRARY_PATH", path)))
             .stdin(Stdio::piped())
@@ -250,29 +291,42 @@ impl Parent<'_> {
     }
 
     /// Waits for the child, with a timeout. The kernel limits the child's processor time. The elapsed
-    /// time may be several times as long on a busy computer. Returns `None` if the child starved.
-    fn wait(&self, child: &mut Child, urgency: Urgency) -> Result<Option<ExitStatus>, CompileError> {
+    /// time may be several times as long on a busy computer. After an error, the child may still run.
+    fn wait(&self, child: &mut Child) -> Result<ExitStatus, AttemptError> {
         const WALL_FACTOR: u64 = 5;
         let looks_max = self.limits.seconds_max * WALL_FACTOR * 1_000 / LOOK_INTERVAL.as_millis() as u64;
-        let kill = |child: &mut Child| child.kill().and_then(|()| child.wait()).map_err(|e| self.cannot(&e));
+        let mut child_memory = ChildMemory::new(child.id());
         for looks in 1..=looks_max {
             if let Some(status) = child.try_wait().map_err(|e| self.cannot(&e))? {
-                return Ok(Some(status));
+                return Ok(status);
             }
+            self.keep_within_budget(child, child_memory.measure())?;
+
             // Only on Linux does the child wait for idle processors.
             if cfg!(target_os = "linux")
-                && urgency == Urgency::GiveWay
+                && self.urgency == Urgency::GiveWay
                 && looks.is_multiple_of(STARVATION_LOOKS)
             {
                 let share = LOOK_INTERVAL * looks as u32 / STARVATION_FACTOR;
                 if priority::processor_time(child.id()).is_none_or(|time| time < share) {
-                    return kill(child).map(|_| None);
+                    return Err(AttemptError::Starved);
                 }
             }
             thread::sleep(LOOK_INTERVAL);
         }
-        kill(child)?;
-        Err(CompileError::TooLong { seconds_max: self.limits.seconds_max })
+        Err(CompileError::TooLong { seconds_max: self.limits.seconds_max }.into())
+    }
+
+    /// Shrinks the caches if the budget is used up. The child pauses meanwhile, so that it cannot grow.
+    fn keep_within_budget(&self, child: &Child, child_bytes: usize) -> Result<(), AttemptError> {
+        if memory::check_room(0).is_ok() {
+            return Ok(());
+        }
+
+        let signal = |signal| kill_process(Pid::from_child(child), signal).map_err(|e| self.cannot(&e));
+        signal(Signal::STOP)?;
+        memory::make_room(0).map_err(|shortage| AttemptError::NoRoom { child_bytes, shortage })?;
+        Ok(signal(Signal::CONT)?)
     }
 
     fn judge(&self, status: ExitStatus, output: Vec<u8>, complaints: &[u8]) -> Result<Vec<u8>, CompileError> {
@@ -280,7 +334,7 @@ impl Parent<'_> {
         let said = String::from_utf8_lossy(complaints);
         match (status.code(), status.signal()) {
             (Some(0), _) => Ok(output),
-            (_, Some(signal)) if signal == rustix::process::Signal::XCPU.as_raw() => {
+            (_, Some(signal)) if signal == Signal::XCPU.as_raw() => {
                 Err(CompileError::TooLong { seconds_max: self.limits.seconds_max })
             }
             (Some(1), _) => Err(CompileError::Refused(said.trim().to_owned())),
@@ -359,12 +413,11 @@ fn limit_self(limits: CompileLimits) -> Result<(), String> {
     // The soft limit ends the process with a signal that shows the reason; the hard limit kills it.
     limit(Resource::Cpu, seconds_max, seconds_max + 5)?;
     limit(Resource::Core, 0, 0)?;
-    // If their container runs out of memory, Linux then ends this process instead of the node. Without
-    // `/proc`, it ends the larger one.
+    // If other programs exhaust the computer's memory, Linux then ends this process before the node.
     drop(std::fs::write("/proc/self/oom_score_adj", "1000"));
     // If the node is killed, so is this process.
     #[cfg(target_os = "linux")]
-    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
+    rustix::process::set_parent_process_death_signal(Some(Signal::KILL))
         .map_err(|e| format!("cannot tie this process to the node: {e}"))?;
     Ok(())
 }

@@ -357,7 +357,7 @@ impl Engine {
     /// Takes the permits for an instance that is created ahead of its batch, if they are free.
     pub(super) fn permit_prepared(&self, memories: Memories) -> Option<(InstancePermit, Permit)> {
         let kept_bytes = memories.count * memories.initial_bytes_max.min(self.shared.kept_bytes_max);
-        let bytes = take_bytes(&self.shared.prepared_bytes, kept_bytes)?;
+        let bytes = take_bytes(&self.shared.prepared_bytes, Share::PreparedInstances, kept_bytes)?;
         Some((self.shared.prepared.take_for(memories)?, bytes))
     }
 
@@ -368,12 +368,20 @@ impl Engine {
 
     /// Takes the permit for the memory of an idle instance, if so much is free.
     pub(super) fn permit_warm_bytes(&self, bytes: usize) -> Option<Permit> {
-        take_bytes(&self.shared.warm_bytes, bytes)
+        take_bytes(&self.shared.warm_bytes, Share::IdleInstances, bytes)
+    }
+
+    /// Has the metrics show the memory of the instances that wait for a query or a batch.
+    #[doc(hidden)]
+    pub fn register_memory(&self) {
+        memory::register_part("idle_instances", &self.shared, |shared| {
+            shared.warm_bytes.used() + shared.prepared_bytes.used()
+        });
     }
 }
 
-fn take_bytes(limit: &Limit, bytes: usize) -> Option<Permit> {
-    limit.take_up_to(bytes, memory::reduced(limit.max()) as u64).ok()
+fn take_bytes(limit: &Limit, share: Share, bytes: usize) -> Option<Permit> {
+    limit.take_up_to(bytes, share.bytes() as u64).ok()
 }
 
 /// Creates an engine that can only compile. It reserves no address space for instances, so this is fast.

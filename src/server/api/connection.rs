@@ -24,6 +24,7 @@ use tonic::{Code, Status, TimeoutExpired};
 
 use super::socket::{ClientSocket, EXPIRY_GRACE};
 use super::transport::call_executor::CallExecutor;
+use super::transport::unread;
 use super::transport::write_coalescing::CoalescingStream;
 use super::{Port, ServiceContext, audit};
 use crate::fd_limit::ConnectionLimit;
@@ -32,6 +33,9 @@ use crate::fd_limit::ConnectionLimit;
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Flow-control window of all requests of a connection together.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+/// The library takes no more of a response while it holds this much. With HTTP/1, it also limits the headers
+/// of a request.
+const SEND_BUFFER_BYTES: usize = 64 << 10;
 /// Interval of HTTP/2 pings on a connection.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// A connection whose client does not answer a ping within this time is closed.
@@ -139,7 +143,7 @@ async fn serve_connection<S>(
                 Code::Ok => {}
                 code => node.count_client_error(format!("{code:?}")),
             }
-            response
+            response.map(unread::pace)
         })
     });
     let executor = CallExecutor::new();
@@ -174,13 +178,14 @@ async fn serve_connection<S>(
 fn builder(executor: CallExecutor, protocols: Protocols) -> Builder<CallExecutor> {
     let mut builder = Builder::new(executor);
     // The timeout for reading headers applies only with a timer.
-    builder.http1().timer(TokioTimer::new());
+    builder.http1().timer(TokioTimer::new()).max_buf_size(SEND_BUFFER_BYTES);
     builder
         .http2()
         .timer(TokioTimer::new())
         .auto_date_header(false)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_send_buf_size(SEND_BUFFER_BYTES)
         .keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .max_concurrent_streams(None)

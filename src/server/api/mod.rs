@@ -11,6 +11,7 @@
 //! - `auth`: checks every request by users and roles; `audit`: writes requests to the audit log
 //! - `sites`: refuses requests of foreign web pages; `proxies`: the addresses of clients behind proxies
 //! - `local_clients`: the clients that a node without users serves
+//! - `bodies`: bounds the memory of incomplete requests
 //! - `unsent`: counts the responses that strangers have yet to take
 //! - `in_flight`: runs many requests of one stream at once; `watch_set`: the watches of one stream; `ending`:
 //!   ends streams with an error when the server stops
@@ -24,6 +25,7 @@
 
 mod audit;
 mod auth;
+mod bodies;
 mod commands;
 mod connection;
 mod console;
@@ -499,7 +501,9 @@ impl Server {
             machines_answer,
         });
         let services = services(&context)?;
-        let admitting = Admitting { service: services.clone(), context: context.clone() };
+        bodies::register_memory();
+        let counting = tower::util::MapRequest::new(services.clone(), grpc::count_messages);
+        let admitting = Admitting { service: counting, context: context.clone() };
         let admitting = SiteGuard { service: admitting, sites: Arc::default(), context: context.clone() };
         let limit = ConnectionLimit::of_clients();
         let served =

@@ -4,7 +4,7 @@
 //! whose events come from its queue is polled in place, and has a future only for other steps.
 //!
 //! Promises: a watch is polled for its next update only after the last one was taken, so a client that does
-//! not read takes memory for at most one revision of each watch; watches with updates take turns; a watch
+//! not read takes memory for at most a few revisions; watches with updates take turns; a watch
 //! that was ended gives no more updates.
 
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use crate::error::Error;
 use crate::id::Revision;
 use crate::messages::Watched;
-use crate::node::watches::{Watch, WatchAsker};
+use crate::node::watches::{StreamTurns, Watch, WatchAsker};
 
 /// The set yields to its task after polling this many watches in vain.
 const IDLE_POLLS_MAX: usize = 256;
@@ -40,6 +40,7 @@ pub struct WatchSet<Id> {
     only: Option<(Id, DrivenWatch)>,
     several: HashMap<Id, (Arc<WatchWaker<Id>>, DrivenWatch)>,
     woken: Arc<Mutex<WokenWatches<Id>>>,
+    turns: StreamTurns,
 }
 
 /// The watches to poll, in the order in which they were woken.
@@ -77,7 +78,12 @@ impl<Id: Copy + Eq + Hash + Send + Sync + 'static> WatchSet<Id> {
     /// Creates an empty set.
     pub fn new() -> WatchSet<Id> {
         let woken = WokenWatches { ids: VecDeque::new(), task: None };
-        WatchSet { only: None, several: HashMap::new(), woken: Arc::new(Mutex::new(woken)) }
+        WatchSet {
+            only: None,
+            several: HashMap::new(),
+            woken: Arc::new(Mutex::new(woken)),
+            turns: StreamTurns::new(),
+        }
     }
 
     /// The number of watches.
@@ -102,7 +108,13 @@ impl<Id: Copy + Eq + Hash + Send + Sync + 'static> WatchSet<Id> {
 
     /// Adds a watch that is about to begin, under an id that is not in use. The set must be polled next.
     pub fn begin(&mut self, id: Id, watch: impl Future<Output = Result<Watch, Error>> + Send + 'static) {
-        let watch = DrivenWatch::Beginning { watch: watch.boxed(), progress_wanted: false };
+        let turns = self.turns.clone();
+        let paced = async move {
+            let mut watch = watch.await?;
+            watch.pace(turns);
+            Ok(watch)
+        };
+        let watch = DrivenWatch::Beginning { watch: paced.boxed(), progress_wanted: false };
         if self.is_empty() {
             self.only = Some((id, watch));
             return;

@@ -172,6 +172,9 @@ impl Health {
         metrics.memory_budget_bytes.set(memory::budget_bytes() as i64);
         metrics.memory_used_bytes.set(memory::used_and_usable_bytes().map_or(0, |(used, _)| used as i64));
         metrics.memory_halvings.set(memory::halvings().into());
+        for (part, bytes) in memory::measure_parts() {
+            metrics.memory_part_bytes.get_or_create(&[("part", part.to_owned())]).set(bytes as i64);
+        }
         metrics.damage.set(self.damage().is_some().into());
         metrics
             .clock_offset

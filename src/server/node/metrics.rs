@@ -165,6 +165,7 @@ pub struct HealthMetrics {
     pub memory_budget_bytes: Gauge,
     pub memory_used_bytes: Gauge,
     pub memory_halvings: Gauge,
+    pub memory_part_bytes: Family<Label, Gauge>,
     pub scrubs: Counter,
     pub clock_offset: Gauge<f64, std::sync::atomic::AtomicU64>,
     pub backup_interval: Gauge,
@@ -217,6 +218,12 @@ impl HealthMetrics {
             "backup_archived_timestamp_seconds",
             "Until when this node has archived the log; 0 if it does not archive",
             &self.backup_archived_until,
+        );
+        let parts = self.memory_part_bytes.clone();
+        registry.register(
+            "memory_part_bytes",
+            "Memory of each cache and queue, and the `other` memory",
+            parts,
         );
         let lag = self.standby_lag.clone();
         registry.register("standby_lag_seconds", "How far a standby is behind; 0 on other nodes", lag);

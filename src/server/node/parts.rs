@@ -111,7 +111,7 @@ impl NodeParts {
             safeguards: Arc::new(SafeguardTasks::new(&base, &router, &modules, &machines, &versions)),
             deliveries,
             watches: Arc::new(WatchServer::new(&base, &router, &modules, &commands)),
-            live: Arc::new(LiveServer::new(&base, &router, &commands)),
+            live: LiveServer::new(&base, &router, &commands),
             healer: Arc::new(Healer::new(&base, &router, &modules, &consistency)),
             supervision: Arc::new(Supervision::new(&base, &router)),
             consistency,

@@ -216,7 +216,6 @@ fn raft_config(config: &NodeConfig, directory: &Directory) -> MultiRaftConfig {
     let command_bytes_max = usize::try_from(config.limits.command_bytes_max).unwrap_or(usize::MAX);
     raft_config.batch_bytes_max =
         raft_config.batch_bytes_max.max(command_bytes_max.saturating_add(OPERATION_OVERHEAD_BYTES));
-    raft_config.held_bytes_max = Share::WaitingCommands.planned_bytes().max(2 * raft_config.batch_bytes_max);
     // The peer connections report a silent node, so quiesced groups need no heartbeats.
     raft_config.sleep_after_ticks = if config.peer.is_some() { SLEEP_AFTER_TICKS } else { 0 };
     raft_config

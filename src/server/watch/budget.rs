@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use crate::limit::{Limit, Permit};
+use crate::memory::Share;
 
 /// One in this many bytes of a budget is for events read from disk.
 const READ_SHARE: usize = 4;
@@ -32,13 +33,17 @@ impl Budget {
 
     /// Reserves `bytes` for queues until the permit is dropped; `None` if there is no room.
     pub(super) fn take_to_queue(&self, bytes: usize) -> Option<Permit> {
-        self.queued.take(bytes).ok()
+        take(&self.queued, bytes)
     }
 
     /// Reserves `bytes` for events read from disk until the permit is dropped; `None` if there is no room.
     pub(super) fn take_to_read(&self, bytes: usize) -> Option<Permit> {
-        self.read.take(bytes).ok()
+        take(&self.read, bytes)
     }
+}
+
+fn take(limit: &Limit, bytes: usize) -> Option<Permit> {
+    limit.take_up_to(bytes, Share::WatchQueues.scaled(limit.max()) as u64).ok()
 }
 
 #[cfg(test)]

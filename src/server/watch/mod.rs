@@ -80,7 +80,7 @@ impl RevisionEvents {
     }
 
     /// Its approximate size in memory.
-    fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.events.iter().map(event_bytes).sum()
     }
 }

@@ -214,6 +214,15 @@ impl Watcher {
             }
             ControlFlow::Continue(())
         })?;
+
+        // Only the first revision may exceed the permit, because it is delivered at once. A large one further
+        // on is read again.
+        if portion.len() > 1
+            && let Some(large) = portion.pop_if(|last| last.bytes() > portion_bytes)
+        {
+            taken -= large.bytes();
+            stopped = large.revision;
+        }
         if let Some(room) = &mut room {
             room.shrink(taken);
         }

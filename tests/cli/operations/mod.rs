@@ -18,6 +18,7 @@ mod half_made;
 mod health;
 mod lagging;
 mod locations;
+mod memory;
 mod mock_bucket;
 mod outvoted;
 mod previews;

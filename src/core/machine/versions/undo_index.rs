@@ -34,6 +34,10 @@ impl UndoMemory {
     pub fn new(secret: [u8; 32], bytes_max: fn() -> usize) -> Arc<UndoMemory> {
         Arc::new(UndoMemory { secret, bytes_max, used_bytes: AtomicUsize::new(0) })
     }
+
+    pub fn used_bytes(&self) -> usize {
+        self.used_bytes.load(Ordering::Relaxed)
+    }
 }
 
 /// Stands for the key of an undo row. A billion keys have a chance of one in 10^11 that two digests are

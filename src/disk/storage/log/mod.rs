@@ -41,7 +41,7 @@ use crate::entry::{Entry, GroupLog};
 use crate::error::{Error, Fault, REPAIR};
 use crate::id::{GroupId, Index, Term};
 use crate::machine::view::Direction;
-use crate::memory::Share;
+use crate::memory::{self, Share};
 
 pub use self::row::MembershipRow;
 pub use self::sync_times::DiskSpeed;
@@ -160,6 +160,13 @@ pub struct LogReader {
 }
 
 impl LogReader {
+    /// Has the metrics show the memory of the log's database.
+    #[doc(hidden)]
+    pub fn register_memory(&self) {
+        memory::register_part("log_buffers", &self.db, |db| db.buffered_bytes(&[FamilyName::DEFAULT]));
+        memory::register_part("file_indexes", &self.db, |db| db.index_bytes(&[FamilyName::DEFAULT]));
+    }
+
     /// Begins a pass over the checksums of the log's tables.
     #[doc(hidden)]
     pub fn scrub(&self) -> Scrub {

@@ -92,6 +92,11 @@ impl RowCache {
         }
     }
 
+    /// The size of the cached rows.
+    pub fn bytes(&self) -> usize {
+        self.shards.iter().map(|shard| shard.lock().bytes).sum()
+    }
+
     /// Whether a row may be cached. The others are mostly scanned, or read once. Undo rows have their own
     /// index.
     pub fn covers(table: Table, row: &[u8]) -> bool {

@@ -134,6 +134,11 @@ impl WriteBehind {
         self.buffers.lock().bytes <= STALL_FACTOR * self.drain_bytes
     }
 
+    /// The size of the rows that the database does not have yet.
+    pub fn bytes(&self) -> usize {
+        self.buffers.lock().bytes
+    }
+
     /// The size of all writes since the start.
     pub fn written_bytes(&self) -> usize {
         let buffers = self.buffers.lock();

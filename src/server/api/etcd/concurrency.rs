@@ -17,7 +17,6 @@ use tonic::Status;
 
 use super::context::{EtcdContext, unexpected_response};
 use super::lease::lifetime_ms;
-use super::raw::Answer;
 use super::status;
 use crate::error::Error;
 use crate::id::Revision;
@@ -87,20 +86,20 @@ impl LockQueue {
         granted.map(|id| id as i64).map_err(to_status)
     }
 
-    async fn answer(&self, kind: Kind, request: &[u8]) -> Result<Answer, Status> {
-        self.0.answer(kind, request).await.map_err(status::of_client_inside)
+    async fn answer(&self, kind: Kind, request: &[u8]) -> Result<Vec<u8>, Status> {
+        self.0.answer(kind, request).await.map_err(status::of_client_inside)?.into_bytes().await
     }
 
     /// Applies a transaction. Its answer has a complete header.
     pub async fn txn(&self, txn: &TxnRequest) -> Result<TxnResponse, Status> {
         let answer = self.answer(Kind::Txn, &txn.encode_to_vec()).await?;
-        TxnResponse::decode(&*answer.into_bytes()).map_err(unexpected_response)
+        TxnResponse::decode(&*answer).map_err(unexpected_response)
     }
 
     /// Reads keys, linearizably.
     pub async fn range(&self, range: &RangeRequest) -> Result<RangeResponse, Status> {
         let answer = self.answer(Kind::Range, &range.encode_to_vec()).await?;
-        RangeResponse::decode(&*answer.into_bytes()).map_err(unexpected_response)
+        RangeResponse::decode(&*answer).map_err(unexpected_response)
     }
 
     /// Deletes a key, and returns the header of the answer.

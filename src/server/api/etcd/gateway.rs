@@ -10,8 +10,10 @@
 //! # Layout
 //! - `paths`: maps paths to methods; `convert`: messages to JSON and back; `json_errors`: error messages
 //!   about JSON; `health`: version and health checks
+//! - `answers`: reads the answers of a service as JSON
 //! - this file: requests in, answers out
 
+mod answers;
 mod convert;
 mod health;
 mod json_errors;
@@ -27,25 +29,31 @@ use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::Request;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
+use axum::http::{HeaderMap, Method, StatusCode, Uri, Version, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
-use futures_util::StreamExt;
 use futures_util::stream;
+use futures_util::{Stream, StreamExt};
+use prost::Message;
 use prost_reflect::{DynamicMessage, MethodDescriptor};
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
-use tonic::client::Grpc;
+use tonic::Status;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::metadata::{MetadataKey, MetadataMap, MetadataValue};
-use tonic::{Status, Streaming};
+use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataKey, MetadataMap, MetadataValue};
+use tower::ServiceExt;
 
-use self::convert::{Messages, to_json};
+use self::answers::JsonAnswers;
+use self::convert::{Messages, next_chunk};
 use self::health::Check;
-use crate::api::console::transcode::{DynamicCodec, http_status};
+use super::reply::InParts;
+use crate::api::bodies::PartialMessage;
+use crate::api::console::transcode::http_status;
 use crate::api::proxies::copy_forwarded_for;
 use crate::api::sites::is_grpc;
 use crate::api::socket::ClientInfo;
+use crate::api::transport::begin_message;
+use crate::api::transport::unread::HoldsMemory;
 
 /// Maximum size of a request's JSON: etcd's limit of 2 MiB in base64, and as much again.
 const REQUEST_BYTES_MAX: usize = 6 << 20;
@@ -113,47 +121,74 @@ impl Gateway {
 
     /// Passes a request to its service, and converts the answers.
     async fn forward(&self, call: &Call, request: Request) -> Result<Response, Status> {
-        let (path, codec) = (call.path.clone(), DynamicCodec(call.method.output()));
-        // Answers may have any size: the services bound them.
-        let mut client = Grpc::new(self.grpc.clone()).max_decoding_message_size(usize::MAX);
+        let (parts, body) = request.into_parts();
         if call.method.is_client_streaming() {
-            let (parts, body) = request.into_parts();
             let (complaint, complained) = oneshot::channel();
             let messages = Messages::new(call.method.input(), body, complaint).into_stream();
-            let request = passed_on(&parts, messages)?;
-            let answers = client.streaming(request, path, codec).await;
+            let answers = self.send(call, passed_on(call, &parts, messages)?).await;
             return Ok(lines(answers, Some(complained)).await);
         }
-        let request = one_message(call, request).await?;
+
+        let message = one_message(call, body).await?;
+        let mut request = passed_on(call, &parts, stream::iter([message]))?;
         if call.method.is_server_streaming() {
-            let answers = client.server_streaming(request, path, codec).await;
-            return Ok(lines(answers, None).await);
+            return Ok(lines(self.send(call, request).await, None).await);
         }
-        let answer = client.unary(request, path, codec).await?;
-        Ok(answered(to_json(answer.get_ref())?.into()))
+
+        request.extensions_mut().insert(InParts);
+        let answers = self.send(call, request).await?;
+        let holds_memory = answers.holds_memory();
+        Ok(answered_large(answers.into_one().await?, holds_memory))
+    }
+
+    async fn send(&self, call: &Call, request: Request) -> Result<JsonAnswers, Status> {
+        let Ok(response) = self.grpc.clone().oneshot(request).await;
+        JsonAnswers::of(response, call.method.output())
     }
 }
 
 /// Reads the only message of a request. An empty body is an empty message.
-async fn one_message(call: &Call, request: Request) -> Result<tonic::Request<DynamicMessage>, Status> {
-    let (parts, body) = request.into_parts();
-    let body = axum::body::to_bytes(body, REQUEST_BYTES_MAX).await.map_err(|_| {
-        let text =
-            format!("statehouse: the request is over {REQUEST_BYTES_MAX} bytes of JSON, or was cut off");
-        Status::resource_exhausted(text)
-    })?;
-    let mut messages = Messages::of_whole(call.method.input(), &body);
-    let message = messages.next_whole()?.unwrap_or_else(|| DynamicMessage::new(call.method.input()));
-    passed_on(&parts, message)
+async fn one_message(call: &Call, body: Body) -> Result<DynamicMessage, Status> {
+    let mut body = body.into_data_stream();
+    let mut partial = PartialMessage::new(true);
+    let mut text = Vec::new();
+    while let Some(chunk) = next_chunk(&mut body, &mut partial, text.len()).await? {
+        match chunk {
+            Ok(chunk) if text.len() + chunk.len() <= REQUEST_BYTES_MAX => text.extend_from_slice(&chunk),
+            _ => {
+                return Err(Status::resource_exhausted(format!(
+                    "statehouse: the request is over {REQUEST_BYTES_MAX} bytes of JSON, or was cut off"
+                )));
+            }
+        }
+    }
+
+    let message = Messages::of_whole(call.method.input(), &text).next_whole()?;
+    Ok(message.unwrap_or_else(|| DynamicMessage::new(call.method.input())))
 }
 
 /// The request to a service, from the same client.
-fn passed_on<M>(parts: &Parts, message: M) -> Result<tonic::Request<M>, Status> {
-    let mut extensions = tonic::Extensions::default();
+fn passed_on(
+    call: &Call,
+    parts: &Parts,
+    messages: impl Stream<Item = DynamicMessage> + Send + 'static,
+) -> Result<Request, Status> {
+    let frames = messages.map(|message| {
+        let mut frame = Vec::new();
+        begin_message(&mut frame, message.encoded_len())?;
+        message.encode_raw(&mut frame);
+        Ok::<_, Status>(frame)
+    });
+    let mut request = Request::new(Body::from_stream(frames));
+    *request.method_mut() = Method::POST;
+    *request.version_mut() = Version::HTTP_2;
+    *request.uri_mut() = call.path.clone().into();
+    *request.headers_mut() = metadata_of(&parts.headers)?.into_headers();
+    request.headers_mut().insert(header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
     if let Some(client) = parts.extensions.get::<ClientInfo>() {
-        extensions.insert(client.clone());
+        request.extensions_mut().insert(client.clone());
     }
-    Ok(tonic::Request::from_parts(metadata_of(&parts.headers)?, extensions, message))
+    Ok(request)
 }
 
 /// Converts the headers of a request to metadata, as etcd's gateway does.
@@ -177,14 +212,16 @@ fn metadata_of(headers: &HeaderMap) -> Result<MetadataMap, Status> {
     Ok(metadata)
 }
 
-type Answers = Result<tonic::Response<Streaming<DynamicMessage>>, Status>;
-
 /// Converts a stream of answers to lines. The HTTP status depends on the first one.
-async fn lines(answers: Answers, complained: Option<oneshot::Receiver<Status>>) -> Response {
+async fn lines(
+    answers: Result<JsonAnswers, Status>,
+    complained: Option<oneshot::Receiver<Status>>,
+) -> Response {
     let mut rest = match answers {
-        Ok(answers) => Lines { answers: answers.into_inner(), complained, ended: false },
+        Ok(answers) => Lines { answers, complained, ended: false },
         Err(status) => return refusal(&status, true),
     };
+    let holds_memory = rest.answers.holds_memory();
     let first = match rest.next().await {
         Some(Ok(first)) => first,
         Some(Err(status)) => return refusal(&status, true),
@@ -195,12 +232,12 @@ async fn lines(answers: Answers, complained: Option<oneshot::Receiver<Status>>) 
         Some((line, rest))
     });
     let all = stream::once(std::future::ready(first)).chain(rest);
-    answered(Body::from_stream(all.map(Ok::<_, std::convert::Infallible>)))
+    answered_large(Body::from_stream(all.map(Ok::<_, std::convert::Infallible>)), holds_memory)
 }
 
 /// The remaining answers of a stream.
 struct Lines {
-    answers: Streaming<DynamicMessage>,
+    answers: JsonAnswers,
     /// Receives the error in the client's requests, if there is one.
     complained: Option<oneshot::Receiver<Status>>,
     ended: bool,
@@ -220,12 +257,7 @@ impl Lines {
             },
             complaint = next_complaint(&mut self.complained) => Some(Err(complaint)),
         };
-        let line = answer?.and_then(|message| {
-            let mut line = b"{\"result\":".to_vec();
-            line.extend(to_json(&message)?);
-            line.extend(b"}\n");
-            Ok(Bytes::from(line))
-        });
+        let line = answer?.map(|json| Bytes::from([b"{\"result\":", &json[..], b"}\n"].concat()));
         self.ended = line.is_err();
         Some(line)
     }
@@ -268,6 +300,15 @@ fn answered(body: Body) -> Response {
         (header::HeaderName::from_static("grpc-metadata-content-type"), "application/grpc"),
     ];
     (content, body).into_response()
+}
+
+/// Like [`answered`], and passes on the mark of a service's response that holds memory.
+fn answered_large(body: Body, holds_memory: bool) -> Response {
+    let mut response = answered(body);
+    if holds_memory {
+        response.extensions_mut().insert(HoldsMemory);
+    }
+    response
 }
 
 async fn not_allowed() -> Response {

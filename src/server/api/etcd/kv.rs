@@ -4,21 +4,20 @@ use std::sync::Arc;
 
 use crate::kv::Kind;
 use crate::kv::messages::{RangeRequest, SortOrder, SortTarget};
-use bytes::{BufMut, Bytes};
-use futures_util::stream;
+use bytes::Bytes;
 use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint};
+use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::{Body as HttpBody, BoxStream, StdError, http};
-use tonic::{Request, Response, Status};
-use tower::service_fn;
+use tonic::codegen::{Body as HttpBody, StdError, http};
 
 use super::context::{EtcdContext, consistency};
 use super::methods::{Form, unknown_method};
 use super::pages::is_too_large;
-use super::raw::{self, Answer, Encode, RawService};
-use crate::api::GrpcResult;
+use super::raw::{self, Answer, RawService};
+use super::reply::{InParts, KvReply};
 use crate::api::transport::unary;
+use crate::messages::Consistency;
+use crate::responses::{self, LARGE_BYTES, Reservation};
 
 /// Implements etcd's service `KV`.
 #[derive(Clone)]
@@ -47,44 +46,37 @@ impl RawService for KvService {
         };
         let etcd = self.0;
         async move {
-            match kind {
-                Ok(_) if streams => {
-                    let service = service_fn(move |request: Request<Bytes>| {
-                        range_stream(etcd.called_by(request.extensions()), request.into_inner())
-                    });
-                    Box::pin(raw::grpc::<Part>().server_streaming(service, request)).await
+            let kind = match kind {
+                Ok(kind) => kind,
+                Err(unknown) => return unknown.into_http(),
+            };
+
+            let (head, body) = request.into_parts();
+            let etcd = etcd.called_by(&head.extensions);
+            let in_parts = head.extensions.get::<InParts>().is_some();
+            let message = match unary::read(&head.headers, body).await {
+                Ok(message) => {
+                    // Freed while it is in the processor's cache.
+                    drop(head);
+                    message
                 }
-                Ok(kind) => {
-                    let (head, body) = request.into_parts();
-                    match unary::read(&head.headers, body).await {
-                        Ok(message) => {
-                            let etcd = etcd.called_by(&head.extensions);
-                            // Freed while it is in the processor's cache.
-                            drop(head);
-                            let answered = etcd.answer(kind, &message).await;
-                            let respond = |answer: Answer| {
-                                unary::respond(answer.size_bytes(), |out| answer.encode(out))
-                            };
-                            answered.and_then(respond).unwrap_or_else(Status::into_http)
-                        }
-                        Err(body) => {
-                            let request = http::Request::from_parts(head, body);
-                            let service = service_fn(move |request: Request<Bytes>| {
-                                single(etcd.called_by(request.extensions()), kind, request.into_inner())
-                            });
-                            Box::pin(raw::grpc::<Answer>().unary(service, request)).await
-                        }
+                Err(body) => {
+                    let request = http::Request::from_parts(head, body);
+                    match Box::pin(unary::read_with(raw::grpc::<Answer>(), request)).await {
+                        Ok(request) => request.into_inner(),
+                        Err(refusal) => return refusal,
                     }
                 }
-                Err(unknown) => unknown.into_http(),
-            }
+            };
+
+            let response = if streams {
+                Box::pin(range_stream(&etcd, &message)).await
+            } else {
+                etcd.answer(kind, &message).await.and_then(|reply| reply.into_response(in_parts))
+            };
+            response.unwrap_or_else(Status::into_http)
         }
     }
-}
-
-/// Answers a single request that the gRPC library has read.
-async fn single(etcd: Arc<EtcdContext>, kind: Kind, request: Bytes) -> GrpcResult<Answer> {
-    etcd.answer(kind, &request).await.map(Response::new)
 }
 
 /// The field of a `RangeRequest` that says how fresh its answer must be.
@@ -135,31 +127,48 @@ impl TxnShape {
 
 impl EtcdContext {
     /// Answers a request of the service.
-    pub(super) async fn answer(&self, kind: Kind, request: &[u8]) -> Result<Answer, Status> {
+    pub(super) async fn answer(&self, kind: Kind, request: &[u8]) -> Result<KvReply, Status> {
         let answer = match kind {
             Kind::Range => {
                 let serializable = shape::<Freshness>(Form::Single, request)?.serializable;
-                match self.query(kind, request, consistency(serializable)).await {
-                    Err(why) if is_too_large(&why) => Box::pin(self.large_range(request)).await?,
+                match self.read(kind, request, consistency(serializable)).await {
+                    Err(why) if is_too_large(&why) => {
+                        return Box::pin(self.large_range(request)).await.map(KvReply::long);
+                    }
                     answered => answered?,
                 }
             }
             Kind::Txn => match shape::<TxnShape>(Form::Single, request)? {
                 txn if txn.writes() => self.apply(kind, request).await?,
-                txn => self.query(kind, request, consistency(txn.serializable())).await?,
+                txn => self.read(kind, request, consistency(txn.serializable())).await?,
             },
             _ => {
                 // A malformed request must not enter the log.
                 shape::<()>(Form::Single, request)?;
                 match self.apply(kind, request).await {
                     Err(why) if kind == Kind::DeleteRange && is_too_large(&why) => {
-                        Box::pin(self.large_delete(request, why)).await?
+                        return Box::pin(self.large_delete(request, why)).await.map(KvReply::long);
                     }
                     answered => answered?,
                 }
             }
         };
-        Answer::complete(answer, |header| self.header_at(header.revision))
+        Answer::complete(answer, |header| self.header_at(header.revision)).map(KvReply::Short)
+    }
+
+    /// Queries the machine. A large answer that finds no room is dropped, and read again when its turn comes.
+    async fn read(&self, kind: Kind, request: &[u8], consistency: Consistency) -> Result<Bytes, Status> {
+        let mut reservation = None;
+        loop {
+            let answer = self.query(kind, request, consistency).await?;
+            let bytes = answer.len();
+            if bytes <= LARGE_BYTES || reservation.is_some() || responses::has_room() {
+                return Ok(answer);
+            }
+
+            drop(answer);
+            reservation = Some(Box::pin(Reservation::wait(bytes)).await);
+        }
     }
 }
 
@@ -167,19 +176,10 @@ fn shape<T: Message + Default>(form: Form, request: &[u8]) -> Result<T, Status> 
     T::decode(request).map_err(|why| form.unreadable(why))
 }
 
-/// Approximate size of a part of a streamed range, as in etcd. With a value of the largest size it is below
-/// the 4 MiB that gRPC's clients accept in one message.
-const PART_BYTES: usize = 1_536 << 10;
-
-/// Field number of the keys in a `RangeResponse`.
-const RANGE_KVS: u32 = 2;
-
-/// Answers a range as a stream: the keys in parts, and the header, the count and `more` with the last.
-async fn range_stream(etcd: Arc<EtcdContext>, request: Bytes) -> GrpcResult<BoxStream<Part>> {
-    check_streamed(&shape(Form::Stream, &request)?)?;
-    let parts = etcd.answer(Kind::Range, &request).await?.into_parts(RANGE_KVS, PART_BYTES);
-    let parts: BoxStream<Part> = Box::pin(stream::iter(parts.into_iter().map(|part| Ok(Part(part)))));
-    Ok(Response::new(parts))
+/// Answers a range as a stream.
+async fn range_stream(etcd: &EtcdContext, request: &[u8]) -> Result<http::Response<Body>, Status> {
+    check_streamed(&shape(Form::Stream, request)?)?;
+    Ok(etcd.answer(Kind::Range, request).await?.into_range_stream())
 }
 
 /// Refuses a range that etcd does not stream, unless the machine will refuse it for another reason.
@@ -205,18 +205,6 @@ fn check_streamed(request: &RangeRequest) -> Result<(), Status> {
         return Err(Status::unimplemented("RangeStream does not support revision filters"));
     }
     Ok(())
-}
-
-/// A `RangeStreamResponse`.
-struct Part(Answer);
-
-impl Encode for Part {
-    fn encode(self, out: &mut impl BufMut) {
-        let answer = self.0.into_bytes();
-        encode_key(1, WireType::LengthDelimited, out);
-        encode_varint(answer.len() as u64, out);
-        out.put_slice(&answer);
-    }
 }
 
 #[cfg(test)]

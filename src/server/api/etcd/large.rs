@@ -2,28 +2,40 @@
 //! keys in parts.
 //!
 //! The machine bounds an answer to 4 MiB and an input to 10,000 keys; etcd bounds neither. Ranges are sorted
-//! here as in etcd. Each part of a deletion takes a revision of its own, so other clients can see it half
-//! done.
+//! here as in etcd, as far as the budget of memory allows. Each part of a deletion takes a revision of its
+//! own, so other clients can see it half done.
 
 use std::cmp::Ordering;
+use std::sync::LazyLock;
 
 use crate::kv::messages::{
     DeleteRangeRequest, DeleteRangeResponse, KeyValue, RangeRequest, RangeResponse, SortOrder, SortTarget,
 };
 use crate::kv::{Call, Kind};
-use bytes::Bytes;
 use prost::Message;
+use tokio::sync::Semaphore;
 use tonic::Status;
 
 use super::context::{EtcdContext, consistency, unexpected_response};
 use super::pages::{Pages, is_too_large};
+use super::spool::Spool;
 use super::status;
+use crate::memory::Share;
+use crate::responses::{self, Reservation};
+
+/// Field numbers of the keys in a `RangeResponse`, and in a `DeleteRangeResponse`.
+pub const RANGE_KVS: u32 = 2;
+const DELETED_KVS: u32 = 3;
 
 /// Maximum size of the keys and values of one answer.
 const ANSWER_BYTES_MAX: usize = 1 << 30;
 
-/// A sorted range may hold this much before it drops the keys beyond its limit.
-const SORT_BYTES_MAX: usize = ANSWER_BYTES_MAX + ANSWER_BYTES_MAX / 2;
+/// The memory of a page while the machine writes it, and while it is decoded and encoded again.
+const PAGE_BYTES: usize = 16 << 20;
+
+/// Permits to work on a page.
+static PAGE_PERMITS: LazyLock<Semaphore> =
+    LazyLock::new(|| Semaphore::new((Share::Responses.planned_bytes() / PAGE_BYTES).clamp(1, 4)));
 
 /// Maximum number of keys in a part of a deletion. Parts with large values have fewer.
 const PART_KEYS: i64 = 5_000;
@@ -34,9 +46,17 @@ const RANGE_ATTEMPTS: usize = 3;
 /// Approximate memory that a key takes besides its bytes.
 const KEY_OVERHEAD_BYTES: usize = 100;
 
+/// An answer that may be of any size: the encoded fields before its keys, the keys, and the fields after
+/// them.
+pub struct LongAnswer {
+    pub head: Vec<u8>,
+    pub keys: Option<Spool>,
+    pub tail: Vec<u8>,
+}
+
 impl EtcdContext {
     /// Answers a range that is too large for one answer of the machine.
-    pub(super) async fn large_range(&self, request: &[u8]) -> Result<Bytes, Status> {
+    pub(super) async fn large_range(&self, request: &[u8]) -> Result<LongAnswer, Status> {
         let request = RangeRequest::decode(request).map_err(unexpected_response)?;
         for _ in 1..RANGE_ATTEMPTS {
             match self.range_in_pages(request.clone()).await {
@@ -47,7 +67,10 @@ impl EtcdContext {
         self.range_in_pages(request).await
     }
 
-    async fn range_in_pages(&self, mut request: RangeRequest) -> Result<Bytes, Status> {
+    async fn range_in_pages(&self, mut request: RangeRequest) -> Result<LongAnswer, Status> {
+        // First, because the revision could be compacted during the wait.
+        let mut keys = Spool::new(self.node(), RANGE_KVS).await;
+
         let count = RangeRequest { count_only: true, ..request.clone() }.encode_to_vec();
         let answer = self.query(Kind::Range, &count, consistency(request.serializable)).await?;
         let counted = RangeRequest::answer(&answer).map_err(unexpected_response)?;
@@ -56,14 +79,25 @@ impl EtcdContext {
             request.revision = counted.header.unwrap_or_default().revision;
             request.live_only = true;
         }
-        let mut kept = KeptKeys::new(&request);
+
+        let mut kept = KeptKeys::new(&request, Share::Responses.full_bytes().min(ANSWER_BYTES_MAX));
         let mut pages = Pages::of(self, kept.fetch(&request));
-        while let Some(page) = pages.next().await? {
-            page.kvs.into_iter().try_for_each(|pair| kept.add(pair))?;
+        loop {
+            let _permit = PAGE_PERMITS.acquire().await;
+            let Some(page) = pages.next().await? else { break };
+            keys.extend(kept.add(page.kvs)?).await?;
+            if keys.bytes() > ANSWER_BYTES_MAX {
+                return Err(Status::resource_exhausted(status::ours(format_args!(
+                    "the answer is over {ANSWER_BYTES_MAX} bytes: set a limit and continue after the last key"
+                ))));
+            }
         }
-        let (kvs, more) = kept.finish()?;
-        let whole = RangeResponse { header: counted.header, kvs, more, count: counted.count };
-        Ok(whole.encode_to_vec().into())
+        keys.extend(kept.finish()).await?;
+
+        let header = Some(self.header_at(counted.header.unwrap_or_default().revision));
+        let head = RangeResponse { header, ..RangeResponse::default() };
+        let tail = RangeResponse { more: kept.more, count: counted.count, ..RangeResponse::default() };
+        Ok(LongAnswer { head: head.encode_to_vec(), keys: Some(keys), tail: tail.encode_to_vec() })
     }
 
     /// Deletes more keys than one input of the machine can, in key order.
@@ -71,13 +105,15 @@ impl EtcdContext {
     /// # Errors
     /// `why`, with which the machine refused the whole deletion, if that is of a single key; otherwise those
     /// of any change. Keys that were deleted before an error stay deleted.
-    pub(super) async fn large_delete(&self, request: &[u8], why: Status) -> Result<Bytes, Status> {
+    pub(super) async fn large_delete(&self, request: &[u8], why: Status) -> Result<LongAnswer, Status> {
         let mut rest = DeleteRangeRequest::decode(request).map_err(unexpected_response)?;
         if rest.range_end.is_empty() {
             return Err(why);
         }
-        let mut whole = DeleteRangeResponse::default();
-        let (mut part_keys, mut bytes) = (PART_KEYS, 0);
+
+        let mut previous = if rest.prev_kv { Some(Spool::new(self.node(), DELETED_KVS).await) } else { None };
+        let mut deleted = 0;
+        let mut part_keys = PART_KEYS;
         loop {
             let (keys, next) = self.next_part(&rest, part_keys).await?;
             let part = match &next {
@@ -92,21 +128,17 @@ impl EtcdContext {
                 answered => DeleteRangeRequest::answer(&answered?).map_err(unexpected_response)?,
             };
             part_keys = PART_KEYS.min(keys + keys / 4 + 1);
-            bytes += done.prev_kvs.iter().map(size).sum::<usize>();
-            if bytes > ANSWER_BYTES_MAX {
-                return Err(Status::resource_exhausted(status::ours(format_args!(
-                    "the deleted values are over {ANSWER_BYTES_MAX} bytes, and {} keys are deleted: delete \
-                     the rest without prev_kv, or in smaller ranges",
-                    whole.deleted + done.deleted
-                ))));
+            deleted += done.deleted;
+            if let Some(previous) = &mut previous {
+                keep_deleted(previous, done.prev_kvs, deleted).await?;
             }
-            whole.header = done.header;
-            whole.deleted += done.deleted;
-            whole.prev_kvs.extend(done.prev_kvs);
-            match next {
-                Some(next) => rest.key = next,
-                None => return Ok(whole.encode_to_vec().into()),
-            }
+
+            let Some(next) = next else {
+                let header = Some(self.header_at(done.header.unwrap_or_default().revision));
+                let head = DeleteRangeResponse { header, deleted, prev_kvs: Vec::new() };
+                return Ok(LongAnswer { head: head.encode_to_vec(), keys: previous, tail: Vec::new() });
+            };
+            rest.key = next;
         }
     }
 
@@ -124,6 +156,7 @@ impl EtcdContext {
             uncounted: true,
             ..RangeRequest::default()
         };
+        let _permit = PAGE_PERMITS.acquire().await;
         let page = Pages::of(self, request).next().await?.unwrap_or_default();
         let keys = page.kvs.len() as i64;
         let last = page.kvs.into_iter().next_back().filter(|_| page.more);
@@ -135,16 +168,19 @@ fn size(pair: &KeyValue) -> usize {
     pair.key.len() + pair.value.len() + KEY_OVERHEAD_BYTES
 }
 
-fn check_size(bytes: usize) -> Result<(), Status> {
-    if bytes <= ANSWER_BYTES_MAX {
-        return Ok(());
-    }
-    Err(Status::resource_exhausted(status::ours(format_args!(
-        "the answer is over {ANSWER_BYTES_MAX} bytes: set a limit and continue after the last key"
-    ))))
+/// Keeps the former values of a part of a deletion, which has removed `deleted` keys so far.
+async fn keep_deleted(previous: &mut Spool, pairs: Vec<KeyValue>, deleted: i64) -> Result<(), Status> {
+    let problem = match previous.extend(pairs).await {
+        Ok(()) if previous.bytes() <= ANSWER_BYTES_MAX => return Ok(()),
+        Ok(()) => status::ours(format_args!("the deleted values are over {ANSWER_BYTES_MAX} bytes")),
+        Err(why) => why.message().to_owned(),
+    };
+    Err(Status::resource_exhausted(format!(
+        "{problem}, and {deleted} keys are deleted: delete the rest without prev_kv, or in smaller ranges"
+    )))
 }
 
-/// Collects the keys of an answer. They are added in key order.
+/// Selects and sorts the keys of an answer. They are added in key order.
 struct KeptKeys {
     target: SortTarget,
     /// None: they stay in key order.
@@ -153,13 +189,18 @@ struct KeptKeys {
     limit: usize,
     /// Whether the values are fetched only to sort by them.
     drop_values: bool,
+    /// The keys that have passed without a sort.
+    passed: usize,
+    /// The keys that wait for the sort, their size, and its limit.
     pairs: Vec<KeyValue>,
     bytes: usize,
+    bytes_max: usize,
+    reservation: Option<Reservation>,
     more: bool,
 }
 
 impl KeptKeys {
-    fn new(request: &RangeRequest) -> KeptKeys {
+    fn new(request: &RangeRequest, bytes_max: usize) -> KeptKeys {
         let target = request.sort_target();
         let order = match (target, request.sort_order()) {
             (SortTarget::Key, SortOrder::None | SortOrder::Ascend) => None,
@@ -171,8 +212,11 @@ impl KeptKeys {
             order,
             limit: usize::try_from(request.limit.max(0)).unwrap_or(0),
             drop_values: request.keys_only && target == SortTarget::Value,
+            passed: 0,
             pairs: Vec::new(),
             bytes: 0,
+            bytes_max,
+            reservation: None,
             more: false,
         }
     }
@@ -197,17 +241,43 @@ impl KeptKeys {
         }
     }
 
-    fn add(&mut self, pair: KeyValue) -> Result<(), Status> {
-        self.bytes += size(&pair);
-        self.pairs.push(pair);
-        let thins = self.order.is_some() && self.limit > 0;
-        if thins && self.bytes <= SORT_BYTES_MAX && self.pairs.len() / 2 <= self.limit {
-            return Ok(());
+    /// Adds a page, and returns the keys that need no sort.
+    fn add(&mut self, mut page: Vec<KeyValue>) -> Result<Vec<KeyValue>, Status> {
+        if self.order.is_none() {
+            if self.limit > 0 && self.passed + page.len() > self.limit {
+                page.truncate(self.limit - self.passed);
+                self.more = true;
+            }
+            self.passed += page.len();
+            return Ok(page);
         }
-        if thins {
+
+        self.bytes += page.iter().map(size).sum::<usize>();
+        self.pairs.append(&mut page);
+        if self.limit > 0 && (self.bytes > self.bytes_max || self.pairs.len() / 2 > self.limit) {
             self.sort();
         }
-        check_size(self.bytes)
+        self.reserve()?;
+        Ok(Vec::new())
+    }
+
+    /// Counts the keys against the budget. It does not wait, because two sorts could wait for each other.
+    fn reserve(&mut self) -> Result<(), Status> {
+        if self.bytes > self.bytes_max {
+            return Err(Status::resource_exhausted(status::ours(format_args!(
+                "the range is over {} bytes, the most that this node's memory can sort: set a limit, ask for \
+                 the keys in ascending order, or give the node more memory",
+                self.bytes_max
+            ))));
+        }
+
+        self.reservation = None;
+        self.reservation = Reservation::within(self.bytes, 2 * Share::Responses.full_bytes());
+        if self.reservation.is_none() {
+            responses::drop_stalled();
+            return Err(status::TOO_MANY_REQUESTS.into());
+        }
+        Ok(())
     }
 
     /// Sorts the keys and drops those beyond the limit. Equal ones stay in key order.
@@ -224,14 +294,13 @@ impl KeptKeys {
         self.bytes = self.pairs.iter().map(size).sum();
     }
 
-    /// Returns the keys, and whether the limit left others out.
-    fn finish(mut self) -> Result<(Vec<KeyValue>, bool), Status> {
+    /// Returns the sorted keys.
+    fn finish(&mut self) -> Vec<KeyValue> {
         self.sort();
-        check_size(self.bytes)?;
         if self.drop_values {
             self.pairs.iter_mut().for_each(|pair| pair.value.clear());
         }
-        Ok((self.pairs, self.more))
+        std::mem::take(&mut self.pairs)
     }
 }
 
@@ -257,12 +326,13 @@ mod tests {
     }
 
     fn sorted(request: &RangeRequest) -> (String, bool) {
-        let mut kept = KeptKeys::new(request);
+        let mut kept = KeptKeys::new(request, ANSWER_BYTES_MAX);
         let limit = usize::try_from(kept.fetch(request).limit).unwrap();
         let fetched = if limit == 0 { usize::MAX } else { limit };
-        pairs().into_iter().take(fetched).for_each(|pair| kept.add(pair).unwrap());
-        let (pairs, more) = kept.finish().unwrap();
-        (pairs.iter().map(|pair| char::from(pair.key[0])).collect(), more)
+        let pages = pairs().into_iter().take(fetched).map(|pair| vec![pair]);
+        let mut pairs = Vec::from_iter(pages.flat_map(|page| kept.add(page).unwrap()));
+        pairs.extend(kept.finish());
+        (pairs.iter().map(|pair| char::from(pair.key[0])).collect(), kept.more)
     }
 
     #[test]

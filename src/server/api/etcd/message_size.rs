@@ -15,7 +15,8 @@ use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use tonic::Status;
 use tonic::codegen::StdError;
 
-use crate::api::transport::PREFIX_BYTES;
+use super::status;
+use crate::api::transport::incomplete::{CountedRequest, FramePosition, OversizedMessage};
 
 /// etcd's default limit on the size of a request.
 pub const REQUEST_BYTES_MAX: usize = 1_536 << 10;
@@ -28,9 +29,10 @@ pub fn refuse_large(services: Router) -> Router {
     services.layer(map_request(bounded))
 }
 
-/// A request's body, which ends with an error at the first message that is too large.
+/// A request's body, which ends with an error at the first message that is too large, or that has to make
+/// room for others.
 pub struct Bounded<B> {
-    body: B,
+    body: CountedRequest<B>,
     place: FramePosition,
     /// The error to return after the data before the large message.
     refusal: Option<Status>,
@@ -39,6 +41,7 @@ pub struct Bounded<B> {
 impl<B> Bounded<B> {
     /// Wraps a body of gRPC messages that was not read yet.
     pub fn new(body: B) -> Bounded<B> {
+        let body = CountedRequest::new(body, false, |why| status::of(&why));
         Bounded { body, place: FramePosition::default(), refusal: None }
     }
 }
@@ -59,13 +62,13 @@ where
         if let Some(refusal) = this.refusal.take() {
             return Poll::Ready(Some(Err(refusal.into())));
         }
-        let mut polled = Pin::new(&mut this.body).poll_frame(context).map_err(Into::into);
+        let mut polled = Pin::new(&mut this.body).poll_frame(context);
         if let Poll::Ready(Some(Ok(frame))) = &mut polled
             && let Some(bytes) = frame.data_mut()
-            && let Err((at, refusal)) = this.place.pass(bytes)
+            && let Err(OversizedMessage { at, bytes: size }) = this.place.pass(bytes, MESSAGE_BYTES_MAX)
         {
             bytes.truncate(at);
-            this.refusal = Some(refusal);
+            this.refusal = Some(too_large(size));
         }
         polled
     }
@@ -79,60 +82,17 @@ where
     }
 }
 
-/// Position in a sequence of messages, after a piece of it.
-#[derive(Default)]
-struct FramePosition {
-    /// Bytes that are left of the current message.
-    left: usize,
-    /// The part of the next message's prefix that has arrived.
-    prefix: [u8; PREFIX_BYTES],
-    known: usize,
-}
-
-impl FramePosition {
-    /// Advances by a piece.
-    ///
-    /// # Errors
-    /// For a message that is too large: where it begins in the piece (0 if it began earlier), and the
-    /// refusal.
-    fn pass(&mut self, piece: &[u8]) -> Result<(), (usize, Status)> {
-        let mut at = 0;
-        while at < piece.len() {
-            let within = self.left.min(piece.len() - at);
-            self.left -= within;
-            at += within;
-            let begins = at;
-            while self.known < PREFIX_BYTES
-                && let Some(byte) = piece.get(at)
-                && self.left == 0
-            {
-                self.prefix[self.known] = *byte;
-                self.known += 1;
-                at += 1;
-            }
-            if self.known == PREFIX_BYTES {
-                let [_, length @ ..] = self.prefix;
-                self.left = u32::from_be_bytes(length) as usize;
-                self.known = 0;
-                check(self.left).map_err(|refusal| (begins, refusal))?;
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Rejects a message that is too large, as etcd's gRPC library does before etcd sees it.
-fn check(bytes: usize) -> Result<(), Status> {
-    if bytes <= MESSAGE_BYTES_MAX {
-        return Ok(());
-    }
-    let text = format!("grpc: received message larger than max ({bytes} vs. {MESSAGE_BYTES_MAX})");
-    Err(Status::resource_exhausted(text))
+/// The refusal of a message that is too large, as etcd's gRPC library words it before etcd sees it.
+fn too_large(bytes: usize) -> Status {
+    Status::resource_exhausted(format!(
+        "grpc: received message larger than max ({bytes} vs. {MESSAGE_BYTES_MAX})"
+    ))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::transport::PREFIX_BYTES;
 
     fn messages(sizes: &[usize]) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -148,13 +108,14 @@ mod tests {
     fn refused_at(messages: &[u8], piece: usize) -> Option<usize> {
         let mut place = FramePosition::default();
         for (number, piece_) in messages.chunks(piece).enumerate() {
-            if let Err((at, refusal)) = place.pass(piece_) {
+            if let Err(OversizedMessage { at, bytes }) = place.pass(piece_, MESSAGE_BYTES_MAX) {
+                let refusal = too_large(bytes);
                 let text = "grpc: received message larger than max (2097153 vs. 2097152)";
                 assert_eq!((refusal.code(), refusal.message()), (tonic::Code::ResourceExhausted, text));
                 return Some(number * piece + at);
             }
         }
-        assert_eq!((place.left, place.known), (0, 0), "all of it was passed");
+        assert_eq!(place.arrived_bytes(), 0, "all of it was passed");
         None
     }
 

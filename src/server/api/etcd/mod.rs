@@ -11,7 +11,8 @@
 //!   each; `concurrency`: the queue behind locks and elections
 //! - `dispatch`: dispatches requests to services; `gateway`: the services as JSON over HTTP
 //! - `pages`: reads many keys in pages; `large`: splits requests that are too large for the machine;
-//!   `snapshot`: exports the machine as an etcd database
+//!   `spool`: keeps their answers in memory or in a file; `snapshot`: exports the machine as an etcd database
+//! - `reply`: frames the answers of `kv`
 //! - `context`: what the services share
 //! - `methods`: the known methods, and errors for others; `require_leader`: calls that require a leader;
 //!   `message_size`: limits the size of messages; `raw`: services whose messages are not decoded; `status`:
@@ -33,8 +34,10 @@ mod message_size;
 mod methods;
 mod pages;
 mod raw;
+mod reply;
 mod require_leader;
 mod snapshot;
+mod spool;
 mod status;
 mod watch;
 

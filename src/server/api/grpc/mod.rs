@@ -18,3 +18,16 @@ pub(super) mod replays;
 pub(super) mod sessions;
 pub(super) mod tables;
 pub(super) mod watches;
+
+use tonic::body::Body;
+use tonic::codegen::http::Request;
+
+use super::auth::Caller;
+use super::refused;
+use super::transport::incomplete::CountedRequest;
+
+/// Counts the messages of an admitted call against the budget of memory while they arrive.
+pub(super) fn count_messages(request: Request<Body>) -> Request<Body> {
+    let is_stranger = request.extensions().get().is_some_and(Caller::is_stranger);
+    request.map(|body| Body::new(CountedRequest::new(body, is_stranger, refused)))
+}

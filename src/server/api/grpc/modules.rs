@@ -6,6 +6,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::api::{GrpcResult, GrpcServices, PAGE_MAX, audit, page, parse_digest, refused};
 use crate::error::Error;
 use crate::id::Digest;
+use crate::memory;
 use crate::messages::Push;
 use crate::node::Deletion;
 use crate::proto::v1::modules_server::Modules;
@@ -43,7 +44,9 @@ impl Upload {
                 label.len()
             )));
         }
-        Ok(Upload { digest: parse_digest(&digest)?, label, total_bytes, bytes: BytesMut::new() })
+        // Its pages take memory only once they are written. A buffer that grows would be copied.
+        let bytes = BytesMut::with_capacity(total_bytes as usize);
+        Ok(Upload { digest: parse_digest(&digest)?, label, total_bytes, bytes })
     }
 
     fn add(&mut self, chunk: &[u8]) -> Result<(), Error> {
@@ -69,6 +72,17 @@ impl Upload {
     }
 }
 
+/// Fails unless the budget of memory has room for the rest of an upload.
+async fn make_room(bytes: usize) -> Result<(), Error> {
+    if memory::check_room(bytes).is_ok() {
+        return Ok(());
+    }
+
+    let made = tokio::task::spawn_blocking(move || memory::make_room(bytes)).await;
+    let made = made.map_err(|why| Error::Unavailable(format!("shrinking the caches has failed: {why}")))?;
+    made.map_err(|shortage| Error::LimitReached(format!("the module cannot be received, because {shortage}")))
+}
+
 async fn receive(parts: &mut Streaming<v1::PushModuleRequest>, bytes_max: u64) -> Result<Push, Status> {
     let first = parts.message().await?.and_then(|message| message.part);
     let Some(Part::Header(header)) = first else {
@@ -78,7 +92,10 @@ async fn receive(parts: &mut Streaming<v1::PushModuleRequest>, bytes_max: u64) -
     let mut upload = Upload::begin(header, bytes_max).map_err(refused)?;
     while let Some(message) = parts.message().await? {
         match message.part {
-            Some(Part::Chunk(chunk)) => upload.add(&chunk).map_err(refused)?,
+            Some(Part::Chunk(chunk)) => {
+                make_room(upload.total_bytes as usize - upload.bytes.len()).await.map_err(refused)?;
+                upload.add(&chunk).map_err(refused)?;
+            }
             Some(Part::Header(_)) | None => {
                 let text = "only the first message of an upload is a header; the others are chunks";
                 return Err(refused(Error::Invalid(text.into())));

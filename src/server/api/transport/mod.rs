@@ -18,6 +18,10 @@
 //!   preface.
 //! - `unary` and `streaming` frame messages without tonic's buffers. Their headers, frames and trailers must
 //!   equal tonic's. A unit test compares those of `streaming`.
+//! - `unread` keeps large responses out of the library. It assumes that hyper polls a body only while its
+//!   buffer has room, and asks for the body's size before the first frame.
+//! - `incomplete` counts the messages that are arriving. It assumes that tonic polls a body only for the
+//!   message that it decodes.
 //!
 //! Two places outside this folder need the same check:
 //! - `api::connection` overrides hyper's limits on streams and resets, and enforces `grpc-timeout` as tonic's
@@ -31,10 +35,12 @@
 
 mod authority;
 pub mod call_executor;
+pub mod incomplete;
 mod linger;
 mod opening;
 pub mod streaming;
 pub mod unary;
+pub mod unread;
 pub mod write_coalescing;
 
 use tonic::Status;
@@ -44,12 +50,18 @@ use tonic::Status;
 pub const PREFIX_BYTES: usize = 5;
 
 /// Appends the prefix of an uncompressed message of `bytes`, and reserves room for the message.
-fn begin_message(out: &mut Vec<u8>, bytes: usize) -> Result<(), Status> {
+pub fn begin_message(out: &mut Vec<u8>, bytes: usize) -> Result<(), Status> {
+    let prefix = message_prefix(bytes)?;
+    out.reserve(PREFIX_BYTES + bytes);
+    out.extend(prefix);
+    Ok(())
+}
+
+/// The prefix of an uncompressed message of `bytes`.
+pub fn message_prefix(bytes: usize) -> Result<[u8; PREFIX_BYTES], Status> {
     let length = u32::try_from(bytes).map_err(|_| {
         Status::resource_exhausted(format!("the answer has {bytes} bytes, gRPC's limit is {}", u32::MAX))
     })?;
-    out.reserve(PREFIX_BYTES + bytes);
-    out.push(0);
-    out.extend(length.to_be_bytes());
-    Ok(())
+    let [a, b, c, d] = length.to_be_bytes();
+    Ok([0, a, b, c, d])
 }

@@ -6,18 +6,24 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::future::poll_fn;
+use std::future::{Ready, poll_fn, ready};
+use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
+use futures_util::stream::{BoxStream, StreamExt};
 use hyper::body::{Body as HttpBody, Frame};
 use tonic::Status;
 use tonic::body::Body;
+use tonic::codec::Codec;
+use tonic::codegen::StdError;
 use tonic::codegen::http::header::CONTENT_TYPE;
-use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue, Response};
+use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 use tonic::metadata::GRPC_CONTENT_TYPE;
+use tonic::server::{Grpc, UnaryService};
 
+use super::unread::HoldsMemory;
 use super::{PREFIX_BYTES, begin_message};
 
 static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
@@ -77,6 +83,34 @@ where
     Err(PartlyRead { read, rest: body })
 }
 
+/// Has the library read the only message of a request. Fails with the library's response to a bad request.
+pub async fn read_with<C, B>(
+    mut grpc: Grpc<C>,
+    request: Request<B>,
+) -> Result<tonic::Request<Bytes>, Response<Body>>
+where
+    C: Codec<Decode = Bytes>,
+    B: HttpBody + Send + 'static,
+    B::Error: Into<StdError> + Send,
+{
+    let mut taken = None;
+    let response = grpc.unary(TakeRequest::<C::Encode>(&mut taken, PhantomData), request).await;
+    taken.ok_or(response)
+}
+
+/// Takes the request of a call from the library.
+struct TakeRequest<'a, T>(&'a mut Option<tonic::Request<Bytes>>, PhantomData<T>);
+
+impl<T> UnaryService<Bytes> for TakeRequest<'_, T> {
+    type Response = T;
+    type Future = Ready<Result<tonic::Response<T>, Status>>;
+
+    fn call(&mut self, request: tonic::Request<Bytes>) -> Self::Future {
+        *self.0 = Some(request);
+        ready(Err(Status::cancelled("the library's response is not sent")))
+    }
+}
+
 fn is_one_message(data: &[u8]) -> bool {
     matches!(data.split_first_chunk::<PREFIX_BYTES>(), Some(([0, length @ ..], message))
         if u32::from_be_bytes(*length) as usize == message.len())
@@ -91,6 +125,43 @@ pub fn respond(size_bytes: usize, encode: impl FnOnce(&mut Vec<u8>)) -> Result<R
         Response::new(Body::new(OneMessage { message: Some(message.into()), has_ended: false }));
     response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
     Ok(response)
+}
+
+/// A response whose data is produced as the client reads it. `frames` have the prefixes of their messages.
+pub fn respond_in_frames(frames: BoxStream<'static, Result<Bytes, Status>>) -> Response<Body> {
+    let mut response = Response::new(Body::new(FrameBody(Some(frames))));
+    response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    response.extensions_mut().insert(HoldsMemory);
+    response
+}
+
+/// A body with the frames of a stream, and its status in the trailers. `None` after those.
+struct FrameBody(Option<BoxStream<'static, Result<Bytes, Status>>>);
+
+impl HttpBody for FrameBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Some(frames) = &mut self.0 else { return Poll::Ready(None) };
+        let status = match std::task::ready!(frames.poll_next_unpin(context)) {
+            Some(Ok(data)) => return Poll::Ready(Some(Ok(Frame::data(data)))),
+            Some(Err(status)) => status,
+            None => Status::ok(""),
+        };
+
+        self.0 = None;
+        let mut trailers = HeaderMap::new();
+        status.add_header(&mut trailers)?;
+        Poll::Ready(Some(Ok(Frame::trailers(trailers))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_none()
+    }
 }
 
 /// A body with one message, and the trailers of a success.

@@ -237,7 +237,10 @@ impl Reconciler {
             self.registry.insert(Arc::new(self.open_machine(record)?));
             self.close(machine, MOVED);
         } else if has != had
-            || matches!(machine.open, Err(NotOpen::Waiting | NotOpen::Broken(Error::Damaged(_))))
+            || matches!(
+                machine.open,
+                Err(NotOpen::Waiting | NotOpen::Broken(Error::Damaged(_) | Error::LimitReached(_)))
+            )
         {
             self.registry.insert(Arc::new(self.open_machine(record)?));
         } else if machine.record != *record {
@@ -273,7 +276,7 @@ impl Reconciler {
                 self.open_parts(record, replica, module, world).map(Arc::new).map_err(NotOpen::Broken)
             }
         };
-        if matches!(open, Err(NotOpen::Waiting)) {
+        if matches!(open, Err(NotOpen::Waiting | NotOpen::Broken(Error::LimitReached(_)))) {
             self.waiting.lock().insert(record.group());
         }
         if let Err(NotOpen::Broken(why)) = &open {

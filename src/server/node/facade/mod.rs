@@ -422,6 +422,7 @@ impl Node {
             lifecycle.spawn(parts.healer.clone().keep_scrubbing()),
             lifecycle.spawn(parts.modules.clone().keep_unloading()),
             lifecycle.spawn(parts.modules.clone().keep_checking_code()),
+            lifecycle.spawn(parts.modules.clone().keep_retrying_compilations()),
         ];
         if parts.base.context.net.is_some() {
             tasks.push(lifecycle.spawn(parts.controller.clone().run()));

@@ -11,6 +11,7 @@ use crate::node::ClusterClock;
 use crate::node::module_cache::builtin;
 use crate::node::modules::DAMAGED_CODE;
 use crate::storage::damage::{NEXT_START, is_read_error};
+use crate::storage::space::DiskSpace;
 use crate::tls::TlsServer;
 
 /// Status, health and metrics.
@@ -47,6 +48,14 @@ impl Node {
     #[doc(hidden)]
     pub fn check_majority(&self) -> Result<(), Error> {
         self.parts.health.check_majority()
+    }
+
+    /// The bytes that temporary files may take before the disk counts as nearly full. Blocks.
+    pub(crate) fn spare_disk_bytes(&self) -> u64 {
+        let base = &self.parts.base;
+        DiskSpace::of(base.directory.root()).map_or(u64::MAX, |space| {
+            space.free_bytes.saturating_sub(2 * base.config.disk_free_bytes_min.min(space.total_bytes / 4))
+        })
     }
 
     /// Fails if the disk has stalled, or is much slower than those of the other nodes.

@@ -17,6 +17,7 @@ use super::LiveServer;
 use super::encodings::{AcceptedEncodings, AnswerSyntax, EncodedAnswer, LARGE_BYTES_MIN};
 use crate::error::Error;
 use crate::limit::{Limit, Permit};
+use crate::memory::Share;
 use crate::messages::live::{LiveAnswer, LiveUpdate};
 use crate::node::work::{WorkAccount, WorkKind, WorkTurn};
 
@@ -49,7 +50,8 @@ struct EncodingMemory {
 impl EncodingMemory {
     fn take(server: &LiveServer, bytes: usize) -> Option<EncodingMemory> {
         let (bytes, gauge) = (bytes + OVERHEAD_BYTES, server.context.metrics.live.encoded_bytes.clone());
-        let _permit = server.sent.memory.take(bytes).ok()?;
+        let bytes_max = Share::WatchQueues.scaled(server.sent.memory.max());
+        let _permit = server.sent.memory.take_up_to(bytes, bytes_max as u64).ok()?;
         gauge.inc_by(bytes as i64);
         Some(EncodingMemory { bytes: bytes as i64, gauge, _permit })
     }
@@ -115,6 +117,10 @@ impl SentAnswers {
             receipts: Mutex::new(WeakTable(HashMap::new())),
             memory: Limit::new(watch_queue_bytes_max.saturating_mul(MEMORY_FACTOR)),
         }
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.memory.used()
     }
 }
 

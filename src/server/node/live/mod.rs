@@ -51,7 +51,7 @@ use super::router::Router;
 use crate::error::Error;
 use crate::id::GroupId;
 use crate::limit::{Limit, Permit};
-use crate::memory;
+use crate::memory::{self, Share};
 
 /// A stream without changes reports its index at this interval.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
@@ -92,8 +92,8 @@ impl Drop for LivePermit {
 }
 
 impl LiveServer {
-    pub fn new(base: &Base, router: &Arc<Router>, commands: &Arc<Commands>) -> LiveServer {
-        LiveServer {
+    pub fn new(base: &Base, router: &Arc<Router>, commands: &Arc<Commands>) -> Arc<LiveServer> {
+        let server = Arc::new(LiveServer {
             config: base.config.clone(),
             context: base.context.clone(),
             catalog: base.catalog.clone(),
@@ -107,14 +107,20 @@ impl LiveServer {
             relayed: Limit::new(base.config.remote_watches_max),
             memory: Limit::new(base.config.watch_queue_bytes_max.saturating_mul(MEMORY_FACTOR)),
             short_runs: Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from)),
-        }
+        });
+        memory::register_part("live_queries", &server, |it| it.memory.used() + it.sent.bytes());
+        server
+    }
+
+    fn memory_bytes_max(&self) -> usize {
+        Share::WatchQueues.scaled(self.memory.max())
     }
 
     pub fn count_subscriptions(&self, requester: &Requester, calls: usize) -> Result<LivePermit, Error> {
         let of_user = requester.count_subscriptions(calls)?;
         // The rest is for the runs of open streams, and for the cluster's own users.
         let quarters = if of_user.is_some() { 2 } else { 3 };
-        let (used, max) = (self.memory.used(), memory::reduced(self.memory.max()) / 4 * quarters);
+        let (used, max) = (self.memory.used(), memory::reduced(self.memory_bytes_max()) / 4 * quarters);
         if used > max {
             return Err(Error::LimitReached(no_memory(used, max)));
         }

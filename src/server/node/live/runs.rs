@@ -371,9 +371,11 @@ impl SharedRuns {
 
     fn count_memory(&self, call: &SubscribedCall, bytes: usize) -> Result<(Permit, Option<Permit>), Error> {
         let (memory, former) = (&self.server.memory, call.run.as_ref().map_or(0, |run| run.bytes));
-        let free = (memory.max() / 2).saturating_sub(memory.used());
+        let bytes_max = self.server.memory_bytes_max();
+        let free = (bytes_max / 2).saturating_sub(memory.used());
         let of_user = call.account.as_ref().map(|it| it.count_run(bytes, former, free)).transpose()?;
-        Ok((memory.take(bytes).map_err(|used| Error::Overloaded(no_memory(used, memory.max())))?, of_user))
+        let of_node = memory.take_up_to(bytes, bytes_max as u64);
+        Ok((of_node.map_err(|used| Error::Overloaded(no_memory(used, bytes_max)))?, of_user))
     }
 
     async fn execute(

@@ -23,7 +23,7 @@ use crate::messages::World;
 use crate::storage::modules::{Artefact, Modules};
 use crate::tables::Description;
 use crate::thread_safe::thread_safe;
-use crate::wasm::compile::{LocalCompiler, Urgency};
+use crate::wasm::compile::{CompileError, LocalCompiler, Urgency};
 use crate::wasm::validate::ComponentTraits;
 use crate::wasm::{self, Codegen, Compiler, Engine, LoadError, LoadedComponent};
 
@@ -88,6 +88,7 @@ pub struct StoredModule {
 impl ModuleCache {
     /// Creates the cache for the module files of a data directory.
     pub fn new(files: Modules, engine: Engine, compiler: Compiler, bytes_max: u64) -> ModuleCache {
+        engine.register_memory();
         ModuleCache {
             files,
             engine,
@@ -147,6 +148,12 @@ impl ModuleCache {
     /// Forgets that a module could not be compiled, because it was pushed again.
     pub fn try_again(&self, digest: Digest) {
         self.failed.lock().remove(&digest);
+    }
+
+    /// Forgets the failures for which this computer was to blame. Returns whether there were any.
+    pub(in crate::node) fn forget_shortages(&self) -> bool {
+        let mut failed = self.failed.lock();
+        failed.extract_if(|_, why| matches!(why, Error::LimitReached(_))).count() > 0
     }
 
     /// Whether the module's bytes are here, and are not known to be damaged.
@@ -295,6 +302,11 @@ impl ModuleCache {
         let is_new = !self.files.contains(digest);
         self.put(digest, &inspected.component)?;
         self.try_again(digest);
+        let component_bytes = inspected.component.len() as u64;
+        // The compiler needs their memory.
+        drop(inspected);
+        drop(bytes);
+
         // A module that cannot even be instantiated could never run an input.
         let tried = self.compile_ahead(digest, urgency).and_then(|()| {
             let module = self.load(digest, world)?;
@@ -308,10 +320,9 @@ impl ModuleCache {
                 self.files.remove(digest)?;
             }
         }
-        let bytes = inspected.component.len() as u64;
         Ok(StoredModule {
             digest,
-            bytes,
+            bytes: component_bytes,
             world,
             newest_import,
             is_program_or_has_heap,
@@ -395,8 +406,13 @@ impl ModuleCache {
             Some(local) => local.compile_quickly(&self.bytes(digest)?, Codegen::Optimised),
             None => self.compiler.compile_with(&self.bytes(digest)?, urgency),
         };
-        let compiled = compiled
-            .map_err(|why| Error::Invalid(format!("the module {digest} cannot be compiled: {why}")))?;
+        let compiled = compiled.map_err(|why| {
+            let text = format!("the module {digest} cannot be compiled: {why}");
+            match why {
+                CompileError::Process { .. } => Error::LimitReached(text),
+                _ => Error::Invalid(text),
+            }
+        })?;
         let artefact = self.files.store_artefact(digest, self.fingerprint(), &compiled)?;
         let _no_removal_meanwhile = self.uses.lock();
         if !self.files.contains(digest) {

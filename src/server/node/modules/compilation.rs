@@ -16,6 +16,7 @@ use super::replication::RETRY_INTERVAL;
 use crate::catalog::MachineRecord;
 use crate::error::Error;
 use crate::id::{Digest, GroupId, NodeId};
+use crate::memory;
 use crate::messages::World;
 use crate::node::replica::machine::{Machine, NotOpen};
 use crate::node::rpc::{RpcMethod, RpcResult};
@@ -32,6 +33,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Pause between two checks of which nodes can be reached.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Pause before a compilation that has found no memory is repeated, unless the budget grows.
+const SHORTAGE_PAUSE: Duration = Duration::from_secs(120);
+const BUDGET_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The nodes that must have compiled a module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -182,6 +187,25 @@ impl Modules {
             Err(fault) => {
                 self.context.fail(fault.clone());
                 Err(fault.into())
+            }
+        }
+    }
+
+    /// Repeats the compilations that machines here need, and that have failed for a lack of memory or
+    /// processes. Runs until it is dropped.
+    pub async fn keep_retrying_compilations(self: Arc<Self>) {
+        loop {
+            let budget_bytes = memory::budget_bytes();
+            let has_grown = async {
+                while memory::budget_bytes() <= budget_bytes {
+                    tokio::time::sleep(BUDGET_INTERVAL).await;
+                }
+            };
+            // Either outcome is a reason to try again.
+            let _ = tokio::time::timeout(SHORTAGE_PAUSE, has_grown).await;
+
+            if self.module_cache.forget_shortages() {
+                self.catalog.changes.send_modify(|count| *count += 1);
             }
         }
     }

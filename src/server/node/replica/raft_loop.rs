@@ -29,6 +29,7 @@ use crate::entry::Entry;
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index, ReplicaId, Term};
 use crate::machine::batch::Operation;
+use crate::memory::Share;
 use crate::node::metrics::seconds;
 use crate::node::replica::background_tasks::BackgroundTask;
 use crate::node::replica::context::NodeContext;
@@ -445,6 +446,7 @@ impl RaftLoop {
             self.requests = requests;
             let now = self.context.cluster_clock.now();
             self.multi_raft.set_drift(self.context.cluster_clock.steady.drift_ms(now.monotonic_ms));
+            self.multi_raft.set_held_bytes_max(Share::WaitingCommands.full_bytes());
             self.multi_raft.handle(now, self.inputs.drain(..), &mut self.out);
             if !self.copies.is_empty() {
                 self.multi_raft.copy(now, self.copies.drain(..), &mut self.out);

@@ -96,9 +96,14 @@ enum Leader {
 /// memory.
 const LONG_QUERIES_MAX: usize = 8;
 
-/// As many as fit into half of the budget of memory, if each takes all that an instance may have.
-fn long_queries_max(instance_bytes_max: usize) -> usize {
-    (memory::budget_bytes() / 2 / instance_bytes_max.max(1)).clamp(1, LONG_QUERIES_MAX)
+/// The permits that long queries divide: a multiple of each number up to [`LONG_QUERIES_MAX`].
+const LONG_QUERY_PERMITS: usize = 840;
+
+/// The permits of one long query. As many run as fit into half of the present budget of memory, if each takes
+/// all that an instance may have.
+fn long_query_permits(config: &NodeConfig) -> u32 {
+    let queries_max = memory::budget_bytes() / 2 / config.memory_bytes_max.max(1);
+    (LONG_QUERY_PERMITS / queries_max.clamp(1, LONG_QUERIES_MAX)) as u32
 }
 
 /// Proposes operations, finds machines, waits for replicas and asks other nodes, on behalf of all features.
@@ -131,8 +136,7 @@ impl Router {
             lifecycle: base.lifecycle.clone(),
             peers: base.peers.clone(),
             holds: holds::Holds::default(),
-            long_queries: Semaphore::new(long_queries_max(base.config.engine_settings().memory_bytes_max))
-                .into(),
+            long_queries: Semaphore::new(LONG_QUERY_PERMITS).into(),
         }
     }
 

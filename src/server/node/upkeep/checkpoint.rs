@@ -16,6 +16,7 @@ use super::periodic::PeriodicThread;
 use super::retention::Retention;
 use crate::error::Fault;
 use crate::id::{GroupId, Index};
+use crate::memory::Share;
 use crate::node::config::NodeConfig;
 use crate::node::disk::DiskLevel;
 use crate::node::replica::Replica;
@@ -121,7 +122,9 @@ impl Checkpointer {
         // Deletions free space only once they are flushed.
         let is_full =
             self.context.disks.own() >= DiskLevel::Full && now_ms >= self.flushed_ms + FULL_INTERVAL_MS;
-        if is_full || bytes >= self.flush_bytes || (bytes > 0 && (old || stopping)) {
+        // The database's own buffers keep their size when the budget of memory shrinks.
+        let flush_bytes = self.flush_bytes.min(Share::StateBuffers.scaled(self.flush_bytes as usize) as u64);
+        if is_full || bytes >= flush_bytes || (bytes > 0 && (old || stopping)) {
             self.flushed_ms = now_ms;
             if is_full || self.context.machines() <= FEW_MACHINES_MAX {
                 self.registry.replicas().iter().for_each(|replica| replica.renew_view(&self.context));

@@ -7,6 +7,7 @@ use super::periodic::PeriodicThread;
 use crate::error::Fault;
 use crate::memory::{self, Evictable, HALVINGS_MAX, SHORT_PERCENT, Share};
 use crate::node::replica::context::NodeContext;
+use crate::responses;
 use crate::storage::state::CacheSizes;
 
 /// All caches together, in percent of the budget. Taking a halving back lets them grow by its part of this.
@@ -19,6 +20,8 @@ const PAUSE_MS_MIN: u64 = 25;
 const PAUSE_MS_MAX: u64 = 1_000;
 /// The shares are halved at most this often, so that the last halving can take effect.
 const HALVING_INTERVAL_MS: u64 = 100;
+/// How often the limit of the container is read.
+const LIMIT_INTERVAL_MS: u64 = 1_000;
 
 /// The caches of one node.
 struct NodeCaches(Arc<NodeContext>);
@@ -34,16 +37,37 @@ impl Evictable for NodeCaches {
     }
 }
 
+/// Has the metrics show the parts of the memory that the node's threads share.
+fn register_parts(context: &Arc<NodeContext>) {
+    context.state.register_memory();
+    context.log_reader.register_memory();
+    memory::register_part("answers", context, |it| it.metrics.query_cache.bytes.get() as usize);
+    memory::register_part("kept_states", &context.undo_memory, |it| it.used_bytes());
+    memory::register_part("watch_queues", &context.watch_budget, |it| it.bytes());
+    responses::register_memory();
+}
+
 /// Sizes the node's caches, and starts the thread that measures the process.
 pub fn start_monitor(context: Arc<NodeContext>) -> Result<PeriodicThread, Fault> {
     let (caches, mut pressure) = (Arc::new(NodeCaches(context.clone())), Pressure::default());
     caches.fit();
     memory::register(&caches);
+    register_parts(&context);
+
+    let mut limit_read_ms = 0;
     PeriodicThread::start_paced("memory", context, move |_| {
+        let now_ms = caches.0.clock.elapsed_ns() / 1_000_000;
+        if now_ms >= limit_read_ms + LIMIT_INTERVAL_MS {
+            limit_read_ms = now_ms;
+            if let Some(former_bytes) = memory::follow_limit() {
+                let budget_bytes = memory::budget_bytes();
+                tracing::info!(former_bytes, budget_bytes, "the limit on memory has changed");
+            }
+        }
+
         let Some((used_bytes, budget_bytes)) = memory::used_and_usable_bytes() else {
             return Ok(Duration::from_hours(1));
         };
-        let now_ms = caches.0.clock.elapsed_ns() / 1_000_000;
         let before = memory::halvings();
         if let Some(halvings) = pressure.next(before, used_bytes / (budget_bytes / 100).max(1), now_ms) {
             memory::set_halvings(halvings);

@@ -8,10 +8,11 @@
 //!
 //! # Layout
 //! - `remote`: watches of machines without a replica here; `limits`: counts watches
-//! - `machine_id`: tells apart machines of one name
+//! - `machine_id`: tells apart machines of one name; `pacing`: keeps large reads within the memory
 
 pub(in crate::node) mod limits;
 mod machine_id;
+mod pacing;
 mod remote;
 
 use std::future::poll_fn;
@@ -20,11 +21,13 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, watch};
-use tokio::task::JoinHandle;
+use tokio::sync::watch;
+use tokio::task::JoinError;
 
 use self::limits::WatchLimits;
 pub(crate) use self::machine_id::MachineId;
+use self::pacing::ReadTask;
+pub(crate) use self::pacing::StreamTurns;
 use self::remote::RemoteWatch;
 use super::base::Base;
 use super::commands::Commands;
@@ -47,6 +50,7 @@ use crate::kv::messages::{RangeRequest, StatusRequest};
 use crate::limit::Permit;
 use crate::machine::event::Event;
 use crate::messages::{Consistency, WatchEvent, WatchEvents, WatchSpec, Watched};
+use crate::responses::{self, LARGE_BYTES, Reservation};
 use crate::watch::watcher::ProgressHandle;
 use crate::watch::{RevisionEvents, Selection, Step, Watcher};
 
@@ -76,8 +80,10 @@ pub struct Watch {
     /// The watch reports its progress after this long without events.
     idle: Option<Duration>,
     previous: bool,
-    /// Events whose previous values are being read.
+    /// Events whose previous values are being read, or that wait for memory.
     pending: Option<RevisionEvents>,
+    /// `None` unless its events become responses to a client.
+    turns: Option<StreamTurns>,
     stopping: watch::Receiver<bool>,
     _permits: (WatchPermit, Option<Permit>),
 }
@@ -227,6 +233,7 @@ impl WatchServer {
             idle: spec.progress.then(|| Duration::from_millis(self.config.watch_progress_ms)),
             previous: spec.previous,
             pending: None,
+            turns: None,
             stopping: self.lifecycle.stopping.subscribe(),
             _permits: (permit, remote_permit),
         })
@@ -256,6 +263,7 @@ impl WatchServer {
             asker,
             first,
             staleness,
+            turns: None,
             _permit: permit,
         })
     }
@@ -353,6 +361,20 @@ impl WatchServer {
         )))
     }
 
+    /// The previous values of the events' keys.
+    async fn values_before(
+        &self,
+        requester: &Requester,
+        machine: &str,
+        events: &[Event],
+    ) -> Result<Vec<Option<Bytes>>, Error> {
+        let mut previous = Vec::new();
+        for event in events {
+            previous.push(self.value_before(requester, machine, event).await?);
+        }
+        Ok(previous)
+    }
+
     /// The value of a key before an event, read from the machine; `None` if the key did not exist, or the
     /// value is no longer kept.
     async fn value_before(
@@ -381,6 +403,14 @@ impl WatchServer {
 impl Watch {
     pub(crate) fn machine_id(&self) -> MachineId {
         self.machine_id
+    }
+
+    /// Has the watch take turns with the others of its stream, and keep to the memory for responses.
+    pub(crate) fn pace(&mut self, turns: StreamTurns) {
+        if let EventSource::Here(local) = &mut self.source {
+            local.turns = Some(turns.clone());
+        }
+        self.turns = Some(turns);
     }
 
     /// The revision that the watch began with.
@@ -415,7 +445,13 @@ impl Watch {
             }
         }
         // Boxed, like other rare steps, so that the future of each update stays small.
-        let previous = if self.previous { Box::pin(self.values_before()).await? } else { Vec::new() };
+        let mut previous = if self.previous { Box::pin(self.values_before()).await? } else { Vec::new() };
+        let bytes = self.pending_bytes() + previous.iter().flatten().map(Bytes::len).sum::<usize>();
+        if self.must_wait(bytes) {
+            previous.clear();
+            previous = Box::pin(self.wait_for_memory(bytes)).await?;
+        }
+
         let revised = self.pending.take().ok_or_else(|| Fault::new("a watch has no events to return"))?;
         Ok(Watched::Events(watch_events(revised, previous)))
     }
@@ -423,14 +459,20 @@ impl Watch {
     /// Polls for the next item without a future. Returns `None` if it takes more than the watch's queue: then
     /// [`next`](Watch::next) gets it.
     pub(crate) fn poll_queue(&mut self, waker: &Waker) -> Option<Poll<Result<Watched, Error>>> {
-        let is_plain =
-            !self.previous && self.idle.is_none() && !self.server.lifecycle.request_tracker.is_closed();
+        let is_plain = !self.previous
+            && self.idle.is_none()
+            && self.pending.is_none()
+            && !self.server.lifecycle.request_tracker.is_closed();
         let (true, EventSource::Here(local)) = (is_plain, &mut self.source) else { return None };
         local.replica.standing.check().ok()?;
         let Poll::Ready(step) = local.watcher.as_mut()?.poll(waker) else {
             return local.staleness.check(&local.replica).is_ok().then_some(Poll::Pending);
         };
         Some(Poll::Ready(match step {
+            Ok(Step::Events(revised)) if self.must_wait(revised.bytes()) => {
+                self.pending = Some(revised);
+                return None;
+            }
             Ok(Step::Events(revised)) => Ok(Watched::Events(watch_events(revised, Vec::new()))),
             Ok(Step::Progress(revision)) => Ok(Watched::Progress(revision)),
             Ok(Step::Read) => return None,
@@ -438,13 +480,38 @@ impl Watch {
         }))
     }
 
-    /// The previous values of the events' keys.
+    fn pending_events(&self) -> &[Event] {
+        self.pending.as_ref().map_or(&[], |revised| &revised.events)
+    }
+
+    fn pending_bytes(&self) -> usize {
+        self.pending.as_ref().map_or(0, RevisionEvents::bytes)
+    }
+
     async fn values_before(&self) -> Result<Vec<Option<Bytes>>, Error> {
-        let mut previous = Vec::new();
-        for event in self.pending.iter().flat_map(|revised| &revised.events) {
-            previous.push(self.server.value_before(&self.requester, &self.machine, event).await?);
-        }
-        Ok(previous)
+        self.server.values_before(&self.requester, &self.machine, self.pending_events()).await
+    }
+
+    /// Whether a response of this size has to wait for memory.
+    fn must_wait(&self, bytes: usize) -> bool {
+        bytes > LARGE_BYTES && self.turns.is_some() && !responses::has_room()
+    }
+
+    /// Waits until there is room for the pending events, and then reads their previous values again.
+    async fn wait_for_memory(&self, bytes: usize) -> Result<Vec<Option<Bytes>>, Error> {
+        let turn = match &self.turns {
+            Some(turns) => turns.wait().await,
+            None => None,
+        };
+
+        let (server, requester, machine) =
+            (self.server.clone(), self.requester.clone(), self.machine.clone());
+        let events = if self.previous { self.pending_events().to_vec() } else { Vec::new() };
+        let read = ReadTask::spawn(turn, async move {
+            let _reservation = Reservation::wait(bytes).await;
+            server.values_before(&requester, &machine, &events).await
+        });
+        read.await.map_err(|e| Fault::new(format!("reading previous values panicked: {e}")))?
     }
 }
 
@@ -483,13 +550,17 @@ impl EventSource {
     }
 }
 
+/// A watcher that is back from reading history, unless that has panicked.
+type ReadResult = Result<(Watcher, Result<(), Error>), JoinError>;
+
 /// A watch of a machine that has a replica here.
 pub(super) struct LocalWatch {
     server: Arc<WatchServer>,
     replica: Arc<Replica>,
     /// `None` while it reads from disk, on another thread.
     watcher: Option<Watcher>,
-    reading: Option<JoinHandle<(Watcher, Result<(), Error>)>>,
+    reading: Option<ReadTask<ReadResult>>,
+    turns: Option<StreamTurns>,
     /// Requests progress while another task waits for the next update.
     asker: ProgressHandle,
     /// The revision that the watch began with.
@@ -507,7 +578,7 @@ impl LocalWatch {
                 let ended = reading.await;
                 self.reading = None;
                 let (watcher, read) =
-                    ended.map_err(|e| Fault::new(format!("reading history panicked: {e}")))?;
+                    ended.flatten().map_err(|e| Fault::new(format!("reading history panicked: {e}")))?;
                 self.watcher = Some(watcher);
                 read.map_err(|why| self.server.lifecycle.stop_after_fault(why))?;
             }
@@ -536,16 +607,25 @@ impl LocalWatch {
         {
             return watcher.read(read_state.history_view());
         }
-        let permit = self.server.limits.reads.clone().acquire_owned().await;
-        let permit: OwnedSemaphorePermit = permit.map_err(|_| stopped())?;
-        if let Some(mut watcher) = self.watcher.take() {
-            let replica = self.replica.clone();
-            self.reading = Some(tokio::task::spawn_blocking(move || {
-                let _permit = permit;
+
+        let turn = match &self.turns {
+            Some(turns) => turns.wait().await,
+            None => None,
+        };
+        let Some(mut watcher) = self.watcher.take() else { return Ok(()) };
+        let (replica, reads) = (self.replica.clone(), self.server.limits.reads.clone());
+        let is_paced = turn.is_some();
+        self.reading = Some(ReadTask::spawn(turn, async move {
+            let permit = reads.acquire_owned().await;
+            // The size of the next revision is not known before it is read.
+            let reservation = if is_paced { Some(Reservation::wait(LARGE_BYTES).await) } else { None };
+            let read = move || {
+                let _permits = (permit, reservation);
                 let read = watcher.read(replica.read_state().history_view());
                 (watcher, read)
-            }));
-        }
+            };
+            tokio::task::spawn_blocking(read).await
+        }));
         Ok(())
     }
 }

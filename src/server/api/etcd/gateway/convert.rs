@@ -4,18 +4,30 @@
 //! numbers or strings, and base64 of both alphabets; skips unknown fields; refuses a field that is given
 //! twice. A client's stream of messages may arrive in any pieces, and its buffer is bounded.
 
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::task::Poll;
+
 use axum::body::{Body, BodyDataStream};
+use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
+use prost::DecodeError;
+use prost::encoding::{DecodeContext, decode_key, decode_varint, skip_field};
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
 use serde_json::Value;
 use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::json_errors;
+use crate::api::bodies::PartialMessage;
+use crate::api::etcd::status;
 use crate::json::Document;
 
 /// Maximum size of a streamed message. Those of etcd's clients have a few hundred bytes.
 const STREAMED_BYTES_MAX: usize = 1 << 20;
+
+/// A larger message is converted field by field. A decoded message takes up to 30 times its encoded size.
+const DECODED_BYTES_MAX: usize = 16 << 10;
 
 const READ: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
 const WRITE: SerializeOptions = SerializeOptions::new()
@@ -30,6 +42,84 @@ pub fn to_json(message: &DynamicMessage) -> Result<Vec<u8>, Status> {
         Ok(()) => Ok(json.into_inner()),
         Err(why) => Err(Status::internal(format!("statehouse: the answer cannot be told as JSON: {why}"))),
     }
+}
+
+/// Converts an encoded answer to JSON.
+pub fn encoded_to_json(descriptor: &MessageDescriptor, encoded: Bytes) -> Result<Vec<u8>, Status> {
+    let mut json = Vec::new();
+    write_json(descriptor, encoded, &mut json)?;
+    Ok(json)
+}
+
+fn write_json(descriptor: &MessageDescriptor, encoded: Bytes, json: &mut Vec<u8>) -> Result<(), Status> {
+    let convert =
+        |encoded: Bytes| to_json(&DynamicMessage::decode(descriptor.clone(), encoded).map_err(odd)?);
+    if encoded.len() <= DECODED_BYTES_MAX {
+        json.extend(convert(encoded)?);
+        return Ok(());
+    }
+
+    json.push(b'{');
+    for (number, occurrences) in fields_of(encoded).map_err(odd)? {
+        let Some(field) = descriptor.get_field(number) else { continue };
+        let prost_reflect::Kind::Message(inner) = field.kind() else {
+            let object = convert(occurrences.concat().into())?;
+            append(json, &object[1..object.len() - 1]);
+            continue;
+        };
+
+        append(json, format!("\"{}\":", field.name()).as_bytes());
+        json.extend(field.is_list().then_some(b'['));
+        for (position, mut occurrence) in occurrences.into_iter().enumerate() {
+            json.extend((position > 0).then_some(b','));
+            decode_key(&mut occurrence).and_then(|_| decode_varint(&mut occurrence)).map_err(odd)?;
+            write_json(&inner, occurrence, json)?;
+        }
+        json.extend(field.is_list().then_some(b']'));
+    }
+    json.push(b'}');
+    Ok(())
+}
+
+/// Appends a field to an open object. One with its default value has no text.
+fn append(json: &mut Vec<u8>, field: &[u8]) {
+    if !field.is_empty() && json.last() != Some(&b'{') {
+        json.push(b',');
+    }
+    json.extend_from_slice(field);
+}
+
+/// The encoded fields of a message, with their keys, by their numbers.
+fn fields_of(mut encoded: Bytes) -> Result<BTreeMap<u32, Vec<Bytes>>, DecodeError> {
+    let mut fields = BTreeMap::<u32, Vec<Bytes>>::new();
+    while !encoded.is_empty() {
+        let mut rest = &encoded[..];
+        let (number, wire) = decode_key(&mut rest)?;
+        skip_field(wire, number, &mut rest, DecodeContext::default())?;
+        let bytes = encoded.len() - rest.len();
+        fields.entry(number).or_default().push(encoded.split_to(bytes));
+    }
+    Ok(fields)
+}
+
+fn odd(why: DecodeError) -> Status {
+    Status::internal(format!("statehouse: an odd answer: {why}"))
+}
+
+/// Waits for the next piece of a body, of whose current message `arrived_bytes` are here.
+///
+/// # Errors
+/// The message has to make room for others.
+pub async fn next_chunk(
+    body: &mut BodyDataStream,
+    partial: &mut PartialMessage,
+    arrived_bytes: usize,
+) -> Result<Option<Result<Bytes, axum::Error>>, Status> {
+    poll_fn(|context| match body.poll_next_unpin(context) {
+        Poll::Ready(chunk) => Poll::Ready(Ok(chunk)),
+        Poll::Pending => partial.poll_evicted(arrived_bytes, context).map(|why| Err(status::of(&why))),
+    })
+    .await
 }
 
 /// Whether an object in `value` has a key in both spellings of a field, such as `range_end` and `rangeEnd`.
@@ -119,7 +209,7 @@ impl Messages {
                 let text = format!("Failed to decode request: {}", why.message());
                 if let Some(complaint) = messages.complaint.take() {
                     // Fails only if the client has gone.
-                    let _ = complaint.send(Status::invalid_argument(text));
+                    let _ = complaint.send(Status::new(why.code(), text));
                 }
                 None
             }
@@ -127,6 +217,8 @@ impl Messages {
     }
 
     async fn receive(&mut self) -> Result<Option<DynamicMessage>, Status> {
+        // The caller is not known yet.
+        let mut partial = PartialMessage::new(true);
         loop {
             let message = self.next_whole()?;
             if message.is_some() || self.ended {
@@ -136,7 +228,7 @@ impl Messages {
                 let text = format!("a message of a stream is over {STREAMED_BYTES_MAX} bytes of JSON");
                 return Err(Status::invalid_argument(text));
             }
-            match self.body.next().await {
+            match next_chunk(&mut self.body, &mut partial, self.text.len()).await? {
                 Some(Ok(more)) => self.text.extend_from_slice(&more),
                 // A broken connection ends the requests, too: there is no client left to receive an error.
                 Some(Err(_)) | None => self.ended = true,

@@ -7,11 +7,12 @@ use crate::kv::messages::{
 use axum::http::Request as HttpRequest;
 use prost::Message;
 use prost_reflect::DescriptorPool;
-use tonic::Code;
 use tonic::codegen::BoxStream;
 use tonic::service::Routes;
+use tonic::{Code, Streaming};
 use tower::Service;
 
+use super::convert::{encoded_to_json, to_json};
 use super::*;
 use crate::api::etcd::message_size::{MESSAGE_BYTES_MAX, refuse_large};
 use crate::proto::etcd::DESCRIPTORS;
@@ -350,4 +351,17 @@ fn answers_are_encoded_as_etcd_encodes_them() {
     let header = r#"{"cluster_id":"1","member_id":"2","revision":"3","raft_term":"4"}"#;
     let kv = r#"{"key":"+/8=","create_revision":"2","mod_revision":"1152921504606846976","version":"1"}"#;
     assert_eq!(json, format!(r#"{{"header":{header},"kvs":[{kv}],"more":true,"count":"9"}}"#));
+}
+
+#[test]
+fn a_large_answer_has_the_same_json_as_if_it_were_decoded_whole() {
+    let pair =
+        |bytes: usize| KeyValue { key: b"k".into(), value: vec![7; bytes], lease: 3, ..KeyValue::default() };
+    let header = Some(ResponseHeader { revision: 3, ..ResponseHeader::default() });
+    let kvs = vec![pair(0), pair(100_000), KeyValue::default(), pair(9)];
+    let encoded = Bytes::from(RangeResponse { header, kvs, more: true, count: 9 }.encode_to_vec());
+
+    let descriptor = descriptor("etcdserverpb.RangeResponse");
+    let whole = to_json(&DynamicMessage::decode(descriptor.clone(), encoded.clone()).unwrap()).unwrap();
+    assert!(encoded_to_json(&descriptor, encoded).unwrap() == whole);
 }

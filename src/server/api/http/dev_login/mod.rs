@@ -13,7 +13,7 @@ mod code_flow;
 mod tokens;
 
 use std::path::Path;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
@@ -26,15 +26,14 @@ use serde_json::{Value, json};
 
 use self::code_flow::Codes;
 use self::tokens::{DevKey, DevUser, TokenKind};
-use super::v1::bodies::IncompleteBodies;
 use super::v1::input::{self, BodyLimit, QueryString, shown};
 use crate::access::DEVELOPMENT_CLAIMS_HEADER;
+use crate::api::bodies::IncompleteBodies;
 use crate::api::local_clients::{check_local, is_loopback};
 use crate::api::sites::{Sites, addressee, header_text};
 use crate::api::socket::ClientInfo;
 use crate::api::{ServiceContext, audit};
 use crate::error::Error;
-use crate::memory::Share;
 use crate::node::Node;
 use crate::proto::v1;
 
@@ -229,9 +228,7 @@ fn discovery(head: &Parts) -> Value {
 }
 
 async fn read_form(head: &Parts, body: &mut Body) -> Result<QueryString, Error> {
-    static FORMS: LazyLock<IncompleteBodies> =
-        LazyLock::new(|| IncompleteBodies::new(Share::Bodies.planned_bytes()));
-    let bytes = input::read_body(head, body, FORM_LIMIT, &FORMS).await?;
+    let bytes = input::read_body(head, body, FORM_LIMIT, IncompleteBodies::of(true)).await?;
     QueryString::parse(&String::from_utf8_lossy(&bytes))
 }
 

@@ -39,6 +39,7 @@ pub enum BesideRoutes {
 pub fn routes(node: Node) -> Router {
     let store = Arc::new(SiteStore::new(node));
     memory::register(&store);
+    memory::register_part("sites", &store, SiteStore::bytes);
     Router::new().fallback(answer).with_state(store)
 }
 

@@ -104,6 +104,14 @@ impl HashedValues<Bytes> {
     }
 }
 
+impl SiteStore {
+    /// The size of the cached files and manifests.
+    pub fn bytes(&self) -> usize {
+        let chunk_bytes = self.chunks.lock().bytes;
+        chunk_bytes + self.manifests.lock().bytes
+    }
+}
+
 impl Evictable for SiteStore {
     fn fit(&self) {
         self.chunks.lock().evict(Share::Sites.bytes());
@@ -130,7 +138,7 @@ impl SiteStore {
 
     /// The chunk with this hash and size.
     pub async fn chunk(&self, machine: &str, hash: &str, bytes: usize) -> Result<Bytes, Error> {
-        let cell = self.chunks.lock().chunk_cell(hash, bytes, 2 * Share::Sites.planned_bytes())?;
+        let cell = self.chunks.lock().chunk_cell(hash, bytes, 2 * Share::Sites.full_bytes())?;
         let chunk = cell.get_or_try_init(|| Box::pin(self.read(machine, hash))).await?;
         if chunk.len() == bytes { Ok(chunk.clone()) } else { Err(incomplete()) }
     }

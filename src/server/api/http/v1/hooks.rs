@@ -17,6 +17,7 @@ use super::{HttpApi, JSON, code_of, response};
 use crate::access::v1::ResponseOccasion;
 use crate::api::audit;
 use crate::api::auth::without_internals;
+use crate::api::bodies::IncompleteBodies;
 use crate::api::http::connections::HttpConnection;
 use crate::api::sites::addressee;
 use crate::bindings::HookRequest;
@@ -65,7 +66,7 @@ impl HttpApi {
         let bytes_max = self.context.limits.command_bytes_max / 2;
         let limit = BodyLimit { bytes_max, remedy: "raise `limits.command_bytes_max` to twice its size" };
         let bytes =
-            input::read_body(head, body, limit, &self.strangers_bodies).await.inspect_err(|problem| {
+            input::read_body(head, body, limit, IncompleteBodies::of(true)).await.inspect_err(|problem| {
                 if problem.is_too_large() {
                     node.note_hook_request(binding, Some(HookFault::TooLarge));
                 }

@@ -12,15 +12,13 @@ use axum::body::{Body, Bytes, HttpBody};
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 
-use super::bodies::IncompleteBodies;
 use super::problem::Problem;
+use crate::api::bodies::{self, IncompleteBodies, REQUEST_BYTES};
 use crate::error::Error;
 
 /// In each period of this length, a body must end or grow by this many bytes.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 const PERIOD_BYTES_MIN: usize = 128 << 10;
-/// The memory of an incomplete request besides its head and its body: its task, and its stream.
-const REQUEST_BYTES: usize = 16 << 10;
 /// Each takes much more memory than its bytes.
 const FORM_FIELDS_MAX: usize = 10_000;
 /// Maximum number of characters of a client's text in a message.
@@ -90,10 +88,7 @@ pub async fn read_body(
         tokio::select! {
             biased;
             received = receive => received,
-            _ = evicted => Err(Error::Overloaded(
-                "the node's memory for incomplete requests is used up, and this one was the slowest: send it \
-                 again".into()
-            )),
+            _ = evicted => Err(bodies::evicted()),
         }
     };
     while_arriving(std::pin::pin!(read), &period_bytes, BODY_TIMEOUT).await
@@ -284,7 +279,7 @@ mod tests {
         use futures_util::{FutureExt, StreamExt, stream};
 
         let head = axum::http::Request::new(()).into_parts().0;
-        let bodies = IncompleteBodies::new(REQUEST_BYTES + 100);
+        let bodies = IncompleteBodies::new(|| REQUEST_BYTES + 100);
         let limit = BodyLimit { bytes_max: 1 << 20, remedy: "" };
         let read = async |mut body: Body| read_body(&head, &mut body, limit, &bodies).await;
         let stall = || stream::iter([Ok::<_, Error>(vec![0_u8; 10])]).chain(stream::pending());

@@ -10,7 +10,6 @@
 //! - `guard`: which clients and which pages are served; `route`: paths and methods
 //! - `environments`: the environment that a site selects
 //! - `input`: reads bodies, headers and query strings; `problem`: writes errors; `compression`: gzip
-//! - `bodies`: bounds the memory of incomplete bodies
 //! - `calls`: commands and queries; `batch`: many of them in one request
 //! - `exactly_once`: the headers for keys and sessions; `hooks`: signed webhooks of other services
 //! - `resources`: logins, leases and sessions; `events`: event streams
@@ -20,7 +19,6 @@
 //! - `openapi`: describes a machine; `openapi_routes`: and its routes; `schema`: its types as JSON Schema
 
 mod batch;
-pub(super) mod bodies;
 mod calls;
 mod compression;
 mod environments;
@@ -51,7 +49,6 @@ use axum::http::{HeaderValue, Method, Request, StatusCode, header};
 use axum::response::Response;
 use tonic::Code;
 
-use self::bodies::IncompleteBodies;
 pub use self::guard::ApiGuard;
 use self::input::BodyLimit;
 use self::problem::Problem;
@@ -62,10 +59,10 @@ pub use self::sockets::SocketUpgrade;
 use super::connections::{Busy, HttpConnection};
 use crate::api::audit::AuditEntry;
 use crate::api::auth::{self, Caller, Refusal};
+use crate::api::bodies::IncompleteBodies;
 use crate::api::{ServiceContext, audit};
 use crate::error::Error;
 use crate::interface::Interface;
-use crate::memory::Share;
 use crate::node::json_line;
 
 /// The beginning of all paths of the API.
@@ -78,9 +75,6 @@ const BYTES: &str = "application/octet-stream";
 pub struct HttpApi {
     pub context: Arc<ServiceContext>,
     guard: ApiGuard,
-    /// Apart, so that strangers cannot displace the requests of trusted callers.
-    strangers_bodies: IncompleteBodies,
-    trusted_bodies: IncompleteBodies,
 }
 
 /// A request that was admitted.
@@ -115,9 +109,7 @@ impl ClientCheck {
 
 impl HttpApi {
     pub fn new(context: Arc<ServiceContext>, guard: ApiGuard) -> HttpApi {
-        let [strangers_bodies, trusted_bodies] =
-            [(); 2].map(|()| IncompleteBodies::new(Share::Bodies.planned_bytes()));
-        HttpApi { context, guard, strangers_bodies, trusted_bodies }
+        HttpApi { context, guard }
     }
 
     /// Answers one request.
@@ -329,8 +321,7 @@ impl Admitted<'_> {
     }
 
     async fn read_body(&self, body: &mut Body, limit: BodyLimit) -> Result<Bytes, Problem> {
-        let bodies =
-            if self.caller.is_stranger() { &self.api.strangers_bodies } else { &self.api.trusted_bodies };
+        let bodies = IncompleteBodies::of(self.caller.is_stranger());
         let bytes = input::read_body(self.head, body, limit, bodies).await?;
         // Users may have been disabled while the body arrived.
         if self.had_users && !self.api.context.node.has_rules() {

@@ -21,7 +21,7 @@ use self::admission::Admission;
 use super::read_tracker::TrackedReads;
 use crate::id::Index;
 use crate::machine::outcome::Refusal;
-use crate::memory;
+use crate::memory::{self, Share};
 
 /// The budget has room for this many of the largest entries.
 const ENTRIES_MIN: usize = 64;
@@ -204,20 +204,21 @@ impl QueryCache {
         end_ms: Option<u64>,
     ) {
         let bytes = ENTRY_OVERHEAD_BYTES + outcome.size_bytes() + reads.reads().size_bytes();
-        if bytes > self.bytes_max / ENTRIES_MIN || reads.is_outdated() {
+        let bytes_max = Share::Answers.scaled(self.bytes_max);
+        if bytes > bytes_max / ENTRIES_MIN || reads.is_outdated() {
             return;
         }
         let hash = if is_personal { key.personal } else { key.shared };
         self.change(|entries| {
             let used_ms = entries.now_ms;
             let entry = CacheEntry { hash, outcome, reads, end_ms, bytes, is_referenced: false, used_ms };
-            entries.insert(entry, memory::reduced(self.bytes_max))
+            entries.insert(entry, memory::reduced(bytes_max))
         });
     }
 
     /// Drops entries while memory is short.
     pub fn fit(&self) {
-        self.change(|entries| entries.evict(memory::reduced(self.bytes_max)));
+        self.change(|entries| entries.evict(memory::reduced(Share::Answers.scaled(self.bytes_max))));
     }
 
     /// Drops some of the entries that are outdated or idle. `now_ms` counts from the start of the node.

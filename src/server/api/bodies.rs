@@ -6,19 +6,47 @@
 //! newest. So stalled requests cannot keep others out.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+use std::task::{Context, Poll, ready};
 
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::memory;
+use crate::error::Error;
+use crate::memory::{self, Share};
 use crate::time::Clock;
 
 /// A request that has received nothing for this long has stalled.
 const STALL_NS: u64 = 1_000_000_000;
 
+/// The memory of an incomplete request besides its head and its body: its task, and its stream.
+pub const REQUEST_BYTES: usize = 16 << 10;
+
+/// Those of trusted callers, and those of strangers: apart, so that strangers cannot displace the others.
+static BODIES: LazyLock<[Arc<IncompleteBodies>; 2]> = LazyLock::new(|| {
+    std::array::from_fn(|_| {
+        let bodies = Arc::new(IncompleteBodies::new(|| Share::Bodies.full_bytes()));
+        memory::register_part("requests", &bodies, |it| it.table.lock().bytes);
+        bodies
+    })
+});
+
+/// Has the metrics show this memory even before its first use.
+pub fn register_memory() {
+    LazyLock::force(&BODIES);
+}
+
+/// The error of a request that had to make room.
+pub fn evicted() -> Error {
+    let text =
+        "the node's memory for incomplete requests is used up, and this one was the slowest: send it again";
+    Error::Overloaded(text.into())
+}
+
 /// The incomplete requests of one kind of callers.
 pub struct IncompleteBodies {
-    share_bytes: usize,
+    share_bytes: fn() -> usize,
     clock: Clock,
     table: Mutex<BodyTable>,
 }
@@ -45,7 +73,12 @@ pub struct BodyPlace<'a> {
 }
 
 impl IncompleteBodies {
-    pub fn new(share_bytes: usize) -> IncompleteBodies {
+    /// Those of strangers, or of trusted callers, on all ports.
+    pub fn of(is_stranger: bool) -> &'static IncompleteBodies {
+        &BODIES[usize::from(is_stranger)]
+    }
+
+    pub fn new(share_bytes: fn() -> usize) -> IncompleteBodies {
         IncompleteBodies { share_bytes, clock: Clock::start(), table: Mutex::default() }
     }
 
@@ -53,7 +86,7 @@ impl IncompleteBodies {
     pub fn add(&self, bytes: usize) -> (BodyPlace<'_>, oneshot::Receiver<()>) {
         let (_sender, evicted) = oneshot::channel();
         let request = IncompleteRequest { bytes, progress_ns: self.clock.elapsed_ns(), _sender };
-        let number = self.table.lock().insert(request, self.share_bytes);
+        let number = self.table.lock().insert(request, (self.share_bytes)());
         (BodyPlace { bodies: self, number }, evicted)
     }
 }
@@ -85,7 +118,7 @@ impl BodyPlace<'_> {
         let (progress_ns, mut table) = (self.bodies.clock.elapsed_ns(), self.bodies.table.lock());
         if let Some(request) = table.remove(self.number) {
             let request = IncompleteRequest { bytes: request.bytes + added_bytes, progress_ns, ..request };
-            self.number = table.insert(request, self.bodies.share_bytes);
+            self.number = table.insert(request, (self.bodies.share_bytes)());
         }
     }
 }
@@ -93,6 +126,50 @@ impl BodyPlace<'_> {
 impl Drop for BodyPlace<'_> {
     fn drop(&mut self) {
         self.bodies.table.lock().remove(self.number);
+    }
+}
+
+/// Counts the message of a request that is arriving. A stream takes nothing between its messages, and neither
+/// does a message that arrives at once.
+pub struct PartialMessage {
+    is_stranger: bool,
+    counted: Option<CountedMessage>,
+}
+
+struct CountedMessage {
+    place: BodyPlace<'static>,
+    evicted: oneshot::Receiver<()>,
+    bytes: usize,
+}
+
+impl PartialMessage {
+    pub fn new(is_stranger: bool) -> PartialMessage {
+        PartialMessage { is_stranger, counted: None }
+    }
+
+    /// Counts the `bytes` that have arrived while the request waits for more. Ready once it has to make room.
+    pub fn poll_evicted(&mut self, bytes: usize, context: &mut Context<'_>) -> Poll<Error> {
+        if bytes == 0 {
+            return Poll::Pending;
+        }
+
+        let counted = self.counted.get_or_insert_with(|| {
+            let (place, evicted) = IncompleteBodies::of(self.is_stranger).add(REQUEST_BYTES + bytes);
+            CountedMessage { place, evicted, bytes }
+        });
+        if bytes > counted.bytes {
+            counted.place.grow(bytes - counted.bytes);
+            counted.bytes = bytes;
+        }
+
+        let _ = ready!(counted.evicted.poll_unpin(context));
+        self.counted = None;
+        Poll::Ready(evicted())
+    }
+
+    /// Notes that the message is complete.
+    pub fn complete(&mut self) {
+        self.counted = None;
     }
 }
 
@@ -118,7 +195,7 @@ mod tests {
 
     #[test]
     fn progress_moves_a_request_behind_the_others_and_its_end_frees_its_memory() {
-        let bodies = IncompleteBodies::new(50);
+        let bodies = IncompleteBodies::new(|| 50);
         let [(mut first, mut of_first), (second, mut of_second)] = [50, 50].map(|bytes| bodies.add(bytes));
         first.grow(1);
         assert_eq!(of_first.try_recv(), Err(oneshot::error::TryRecvError::Empty));
