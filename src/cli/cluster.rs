@@ -11,15 +11,15 @@ use serde_json::json;
 use super::backups::backup::warn;
 use super::input::confirmation::confirm;
 use super::{Global, closing, outbox, output};
-use crate::backup::timestamp;
+use crate::backup::{BackupEndpoint, FenceChange, timestamp};
 use crate::proto::v1::PromoteStandbyRequest;
 
 /// How long a promotion may take without `--timeout`. A standby that was down has much to apply.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// A promotion that takes longer says why.
-const SILENT_TIME: Duration = Duration::from_secs(6);
+const SILENT_TIME: Duration = Duration::from_secs(15);
 
-/// Finalize an upgrade of Statehouse, promote a standby, or close an open cluster
+/// Finalize an upgrade of Statehouse, promote a standby, lift a fence, or close an open cluster
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:\n  statehouse cluster finalize\n  statehouse cluster promote")]
 pub enum ClusterCommand {
@@ -50,19 +50,31 @@ pub enum ClusterCommand {
         #[arg(long, short)]
         yes: bool,
     },
-    /// Make a standby a cluster of its own, which takes commands; stop the first cluster before
+    /// Fence the first cluster, and make its standby a cluster of its own, which takes commands
     #[command(
-        after_help = "The standby first takes the rest of the archive. It then follows no more, and other \
-            nodes can join it. Its outboxes are paused.\n\nExamples:\n  statehouse cluster promote \
-            --endpoints 10.1.0.1:7070"
+        after_help = "The standby writes a fence into the location, waits until the first cluster has \
+            stopped, and takes the rest of the archive. It then follows no more, and other nodes can join \
+            it. Its outboxes are paused.\n\nExamples:\n  statehouse cluster promote --endpoints 10.1.0.1:7070"
     )]
     Promote {
-        /// Promote it at its last cut, if it cannot apply the rest of the archive within 4 s
+        /// Promote it at its last cut, if it cannot apply the rest of the archive or write the fence within 4
+        /// s
         #[arg(long)]
         accept_data_loss: bool,
         /// Delete the standby's copy of this machine, which it cannot open
         #[arg(long, value_name = "MACHINE", requires = "accept_data_loss", num_args = 1..)]
         without: Vec<String>,
+        /// Do not ask
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Let a fenced cluster take commands again; stop the cluster that has taken over from it before
+    #[command(
+        after_help = "A cluster is fenced when a promoted standby, or a restored or recovered cluster, \
+            continues its history. This command takes the history back, without the commands that the other \
+            cluster has taken.\n\nExamples:\n  statehouse cluster unfence --endpoints 10.0.0.1:7070"
+    )]
+    Unfence {
         /// Do not ask
         #[arg(long, short)]
         yes: bool,
@@ -82,6 +94,7 @@ impl ClusterCommand {
                 let request = PromoteStandbyRequest { accept_data_loss, without_machines: without };
                 promote(global, request, asks(yes)).await
             }
+            ClusterCommand::Unfence { yes } => unfence(global, yes).await,
         }
     }
 }
@@ -105,7 +118,7 @@ async fn promote(global: &Global, request: PromoteStandbyRequest, asks: bool) ->
     let client = global.client()?;
     if asks && client.standby().await?.is_some() {
         let question =
-            "Promote the standby? It cannot follow again, and the first cluster must stay stopped.";
+            "Promote the standby? It cannot follow again, and the first cluster will take no more commands.";
         anyhow::ensure!(confirm(question)?, "the node is still a standby");
     }
     let client = if global.has_timeout { client } else { client.with_timeout(PROMOTION_TIMEOUT) };
@@ -141,4 +154,29 @@ async fn promote(global: &Global, request: PromoteStandbyRequest, asks: bool) ->
         "warnings": promoted.warnings,
     });
     global.print(shown, lines.join("\n"))
+}
+
+async fn unfence(global: &Global, is_confirmed: bool) -> anyhow::Result<()> {
+    let client = global.client()?;
+    let status = client.describe_fence(true).await?;
+    let Some(fence) = status.fence.or(status.sighted) else {
+        return global.print(json!({ "former_successor": null }), "the cluster is not fenced");
+    };
+
+    let successor = format!("{:016x}", fence.successor);
+    let question = format!(
+        "Is the cluster {successor} stopped for good? The commands that it has taken will be missing."
+    );
+    let is_confirmed = is_confirmed || (std::io::stdin().is_terminal() && confirm(&question)?);
+    anyhow::ensure!(
+        is_confirmed,
+        "the cluster is still fenced: stop the cluster {successor} for good, and confirm on a terminal, or \
+         give --yes"
+    );
+
+    let status = client.change_fence(FenceChange::Lift(fence)).await?;
+    anyhow::ensure!(status.fence.is_none(), "the cluster has a later fence now: see `statehouse doctor`");
+    let text =
+        format!("the fence is lifted: this cluster continues the history instead of the cluster {successor}");
+    global.print(json!({ "former_successor": successor }), text)
 }

@@ -96,7 +96,7 @@ impl Dev {
         let config =
             lifecycle::node_config(&file, data_dir, &listen, |addresses| Ok(Client::new(addresses)?))?;
         let options = lifecycle::development_options(begins.then_some(MACHINE)).with_limits(file.limits);
-        lifecycle::start(config, server, &listen, options).await
+        lifecycle::start(config, server, &listen, options, None).await
     }
 }
 

@@ -14,6 +14,7 @@ use super::signals::{self, Signals};
 use super::{ExitCode, Usage, client_urls, output};
 use crate::address;
 use crate::api::{Addresses, Server};
+use crate::backup::Repository;
 use crate::client::Client;
 use crate::config::{ConfigFile, Listen};
 use crate::error::{Error, Fault};
@@ -152,6 +153,7 @@ pub async fn start(
     server: Server,
     listen: &Listen,
     options: ServiceOptions,
+    archive: Option<Arc<Repository>>,
 ) -> anyhow::Result<Daemon> {
     fd_limit::ask_for_all();
     keep_files_private();
@@ -165,7 +167,7 @@ pub async fn start(
     }
     let mut received = None;
     let signalled = async { received = Some(signals.next().await) };
-    let started = Service::start_unless(server, config, options, signalled).await;
+    let started = Service::start_unless(server, config, options, archive, signalled).await;
     if let Some(signal) = received {
         return Err(StoppedEarly(signals::name(signal)).into());
     }

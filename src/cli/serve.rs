@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
@@ -190,7 +191,9 @@ impl Serve {
         };
         let (node, protection) = self.prepare(&file, &mut listen, &data_dir, &access, global).await?;
         let audit = audit::of_node(&file.audit)?;
-        let backups = self.backups.schedule(&file.backup, &later)?;
+        let backups =
+            self.backups.schedule(&file.backup, &later)?.map(|(to, schedule)| (Arc::new(to), schedule));
+        let archive = backups.clone().and_then(|(to, schedule)| schedule.archives_cluster().then_some(to));
         let mut server = access.apply(Server::bind(&listen).await?, &file.etcd_origins)?;
         server = server.with_trusted_proxies(&later.trusted_proxies)?;
         if let Some(files) = &protection.optional_tls {
@@ -206,7 +209,8 @@ impl Serve {
         let mut options =
             ServiceOptions::default().with_limits(file.limits).with_first_machine(first_machine);
         options.is_standby = self.standby.is_wanted();
-        let daemon = match lifecycle::start(node, server, &listen, options.with_version_hold(hold)).await {
+        options.version_hold = hold;
+        let daemon = match lifecycle::start(node, server, &listen, options, archive).await {
             Err(why) if why.is::<StoppedEarly>() => {
                 tracing::info!("stopped: {why}");
                 return Ok(ExitCode::SUCCESS);
@@ -294,9 +298,9 @@ impl Serve {
         &self,
         node: &Node,
         protection: Protection,
-        backups: Option<(Repository, Schedule)>,
+        backups: Option<(Arc<Repository>, Schedule)>,
     ) -> anyhow::Result<()> {
-        self.standby.start(node, backups.as_ref().map(|(repository, _)| repository)).await?;
+        self.standby.start(node, backups.as_ref().map(|(repository, _)| &**repository)).await?;
         if protection.needs_users {
             closing::enable_users(node).await?;
         }
@@ -312,7 +316,7 @@ impl Serve {
         }
 
         if let Some((repository, schedule)) = backups {
-            node.schedule_backups(repository, schedule);
+            node.run_schedule(repository, schedule);
         }
         Ok(())
     }

@@ -4,11 +4,13 @@
 //! It must not change the process: signals, the umask and the limit on open files belong to the program.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::api::{Addresses, Running, Server};
+use crate::backup::Repository;
 use crate::config::{ETCD_MACHINE, Limits, VERSION_HOLD, is_exposed};
 use crate::error::{Error, Fault};
 use crate::node::Node;
@@ -148,20 +150,22 @@ impl Service {
         config: NodeConfig,
         options: ServiceOptions,
     ) -> Result<Service, Error> {
-        Service::start_unless(server, config, options, std::future::pending()).await.map_err(
-            |why| match why {
+        Service::start_unless(server, config, options, None, std::future::pending()).await.map_err(|why| {
+            match why {
                 StartError::NodeFailed(fault) => Error::Fault(fault),
                 StartError::Other(error) => error,
-            },
-        )
+            }
+        })
     }
 
     /// Like [`start`](Service::start), but shuts the node down and fails when `cancelled` completes.
+    /// The node obeys a fence in the location of its `archive`.
     #[doc(hidden)]
     pub async fn start_unless(
         server: Server,
         mut config: NodeConfig,
         options: ServiceOptions,
+        archive: Option<Arc<Repository>>,
         cancelled: impl Future<Output = ()> + Send,
     ) -> Result<Service, StartError> {
         advertise_bound_addresses(&server, &mut config)?;
@@ -173,7 +177,7 @@ impl Service {
             is_insecure: server.is_insecure(),
             unfinished: None,
         };
-        let node = Node::begin_unless(config, start, Box::pin(cancelled.as_mut())).await?;
+        let node = Node::begin_unless(config, start, archive, Box::pin(cancelled.as_mut())).await?;
         if options.is_standby {
             node.expect_following();
         }

@@ -1,13 +1,19 @@
 //! The options of `serve` that make a node the standby of another cluster.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
 
 use super::keys;
 use crate::backup::Repository;
 use crate::cli::Usage;
+use crate::cli::signals::Signals;
 use crate::node::Node;
+
+/// How long the start of a new standby waits for its first backup. `/readyz` fails until then in any case.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(120);
+const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Default, Args)]
 #[command(next_help_heading = "Standby")]
@@ -28,7 +34,8 @@ impl NodeStandby {
         self.follow.is_some()
     }
 
-    /// Lets a node follow, if that is wanted. Fails if its own `backups` go where it follows or has followed.
+    /// Lets a node follow, if that is wanted, and waits for its data. Fails if its own `backups` go where it
+    /// follows or has followed.
     pub async fn start(&self, node: &Node, backups: Option<&Repository>) -> anyhow::Result<()> {
         let check = |followed: Option<&str>| match backups.map(Repository::location) {
             Some(own) if Some(own) == followed => Err(Usage(format!(
@@ -39,14 +46,46 @@ impl NodeStandby {
         };
         check(node.followed_location().as_deref())?;
         let Some(location) = &self.follow else { return Ok(()) };
-        if node.is_promoted() {
-            // Its location may be gone, and it must start nevertheless.
+        if node.is_promoted() && !node.owes_fence() {
             tracing::warn!("this node was promoted, and follows no more: remove --follow");
             return Ok(());
         }
-        let key = keys::key_of(self.follow_key_file.as_ref(), self.follow_key_command.as_ref());
-        let repository = keys::with_node_key(Repository::open(location)?, key)?;
+
+        let repository = match self.open(location) {
+            // Its location may be gone, and it must start nevertheless.
+            Err(why) if node.is_promoted() => {
+                tracing::error!(%why, "the first cluster is not fenced: keep it stopped");
+                return Ok(());
+            }
+            opened => opened?,
+        };
         check(Some(repository.location()))?;
-        Ok(node.follow(repository).await?)
+        node.follow(repository).await?;
+        await_data(node).await
     }
+
+    fn open(&self, location: &str) -> anyhow::Result<Repository> {
+        let key = keys::key_of(self.follow_key_file.as_ref(), self.follow_key_command.as_ref());
+        keys::with_node_key(Repository::open(location)?, key)
+    }
+}
+
+async fn await_data(node: &Node) -> anyhow::Result<()> {
+    let mut signals = Signals::catch()?;
+    let restored = async {
+        while node.check_restored().is_err() {
+            tokio::time::sleep(LOOK_INTERVAL).await;
+        }
+    };
+
+    tokio::select! {
+        () = restored => {}
+        () = tokio::time::sleep(RESTORE_TIMEOUT) => {
+            tracing::warn!("the standby has yet to restore its first backup: see `statehouse doctor`");
+        }
+        // The caller learns of these too, and stops the node.
+        _ = signals.next() => {}
+        _ = node.failed() => {}
+    }
+    Ok(())
 }

@@ -8,8 +8,10 @@ use prost::Message;
 use super::{Client, Peer, RetryPolicy};
 use crate::error::Error;
 use crate::machine::outbox::Accounts;
-use crate::messages::backup::{ExportRequest, ImportRequest, StepResponse};
-use crate::messages::backup_steps::{BackupEndpoint, ExportStep, ImportStep, STEP_BYTES_MAX};
+use crate::messages::backup::{
+    ChangeFenceRequest, DescribeFenceRequest, ExportRequest, FenceStatus, ImportRequest, StepResponse,
+};
+use crate::messages::backup_steps::{BackupEndpoint, ExportStep, FenceChange, ImportStep, STEP_BYTES_MAX};
 use crate::proto::v1::backups_client::BackupsClient;
 use crate::proto::v1::machines_client::MachinesClient;
 use crate::proto::v1::{ListMachinesRequest, ReadAccountsRequest};
@@ -101,5 +103,16 @@ impl BackupEndpoint for Client {
 
     async fn read_accounts(&self, machines: Vec<String>) -> Result<(Vec<Accounts>, Vec<String>), Error> {
         self.accounts_with(machines).await
+    }
+
+    async fn describe_fence(&self, confirm: bool) -> Result<FenceStatus, Error> {
+        let call =
+            |channel, message| async move { BackupsClient::new(channel).describe_fence(message).await };
+        self.call(RetryPolicy::Always, DescribeFenceRequest { confirm }, call).await
+    }
+
+    async fn change_fence(&self, change: FenceChange) -> Result<FenceStatus, Error> {
+        let call = |channel, message| async move { BackupsClient::new(channel).change_fence(message).await };
+        self.call(RetryPolicy::Idempotent, ChangeFenceRequest { change: Some(change) }, call).await
     }
 }

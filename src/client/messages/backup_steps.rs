@@ -1,6 +1,9 @@
 //! The steps of backups and restores, and the methods of their messages.
 
-use super::backup::{Content, Manifest, SavedMachine, StepResponse, export_request, import_request};
+use super::backup::{
+    Content, FenceStatus, Manifest, SavedMachine, StepResponse, change_fence_request, export_request,
+    import_request,
+};
 use crate::error::Error;
 use crate::id::ClusterVersion;
 use crate::machine::batch::AppliedState;
@@ -11,6 +14,10 @@ pub type ExportStep = export_request::Step;
 
 /// A step of a restore.
 pub type ImportStep = import_request::Step;
+
+/// A change of a cluster's fence.
+#[doc(hidden)]
+pub type FenceChange = change_fence_request::Change;
 
 /// The largest request or response of a step, which bounds the users and roles in a backup.
 pub const STEP_BYTES_MAX: usize = 256 << 20;
@@ -32,6 +39,22 @@ pub trait BackupEndpoint: Sync {
         let why = "only a `Client` or a `Node` can read the ids that other machines have received";
         std::future::ready(Err(Error::FailedPrecondition(why.into())))
     }
+
+    /// The cluster's fence and history; with `confirm`, as a majority knows them.
+    #[doc(hidden)]
+    fn describe_fence(&self, _confirm: bool) -> impl Future<Output = Result<FenceStatus, Error>> + Send {
+        std::future::ready(Err(without_fences()))
+    }
+
+    /// Changes them, and returns the result.
+    #[doc(hidden)]
+    fn change_fence(&self, _change: FenceChange) -> impl Future<Output = Result<FenceStatus, Error>> + Send {
+        std::future::ready(Err(without_fences()))
+    }
+}
+
+fn without_fences() -> Error {
+    Error::FailedPrecondition("only a `Client` or a `Node` can reach the fence of a cluster".into())
 }
 
 /// Formats milliseconds since the Unix epoch as RFC 3339.

@@ -14,6 +14,7 @@
 //! D/snapshots/   snapshots of machines
 //! D/reserve      space that is freed when the disk is full (see `space`)
 //! D/hold         for how long this release has run, while the cluster's version is held
+//! D/log-holds    the archivers for which the node keeps its logs
 //! D/standby      what a standby has copied from another cluster; from format 9 on
 //! D/ties         the machines whose replicas differ without a majority; from format 9 on
 //! D/founding     exists from `statehouse init` until the end of the node's first start
@@ -54,6 +55,7 @@ const FOUNDING_FILE: &str = "founding";
 const HOLD_FILE: &str = "hold";
 const IDENTITY_FILE: &str = "identity";
 const LOCK_FILE: &str = "LOCK";
+const LOG_HOLDS_FILE: &str = "log-holds";
 const STANDBY_FILE: &str = "standby";
 const TIES_FILE: &str = "ties";
 const UNFINISHED_FILE: &str = "unfinished";
@@ -460,6 +462,20 @@ impl Directory {
         remove_if_there(&self.root.join(HOLD_FILE))
             .and_then(|()| sync_directory(&self.root))
             .map_err(io_error(&self.root, "removing its hold"))
+    }
+
+    /// Reads the line that [`write_log_holds`](Self::write_log_holds) has stored, if there is one.
+    #[doc(hidden)]
+    pub fn read_log_holds(&self) -> Result<Option<String>, DirectoryError> {
+        checksummed_file::read(&self.root, LOG_HOLDS_FILE, "reading the holds on its logs")
+    }
+
+    /// Stores the line that names the archivers of the node's logs, durably. Earlier releases ignore the
+    /// file.
+    #[doc(hidden)]
+    pub fn write_log_holds(&self, line: &str) -> Result<(), DirectoryError> {
+        checksummed_file::write(&self.root, LOG_HOLDS_FILE, line)
+            .map_err(io_error(&self.root, "writing the holds on its logs"))
     }
 
     /// Reads the line that [`write_standby`](Self::write_standby) has stored, if there is one.

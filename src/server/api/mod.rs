@@ -178,6 +178,7 @@ impl ServiceContext {
                 etcd API does not answer yet";
             return Err(Error::Unavailable(why.into()));
         }
+        self.node.check_has_history()?;
         self.node.check_disk()?;
         self.node.check_majority()
     }

@@ -96,7 +96,10 @@ pub async fn follow(
                  counts as ready"
             );
         }
-        if let Some(machine) = etcd_machine {
+        // A standby gets that machine only when it follows, and never answers such a read.
+        if let Some(machine) = etcd_machine
+            && !node.is_standby()
+        {
             first_answer(&node, &machine).await;
         }
     };

@@ -88,6 +88,21 @@ fn has_many_logs(backup: &Manifest) -> bool {
     backup.machines.len() > POLLED_LOGS_MAX && backup.has_bulk_steps()
 }
 
+/// The field of a machine's record that operators change, and that its log lacks.
+#[derive(Clone, PartialEq, Message)]
+struct ReplicasField {
+    #[prost(uint32, tag = "11")]
+    replicas_wanted: u32,
+}
+
+/// The machines whose number of replicas was changed after a backup.
+fn resized_groups(backup: &Manifest, present: &Manifest) -> Vec<u64> {
+    let wanted = |machine: &SavedMachine| ReplicasField::decode(&machine.record[..]).ok();
+    let saved = BTreeMap::from_iter(backup.machines.iter().map(|machine| (machine.group, wanted(machine))));
+    let is_resized = |it: &&SavedMachine| saved.get(&it.group).is_some_and(|saved| *saved != wanted(it));
+    present.machines.iter().filter(is_resized).map(|machine| machine.group).collect()
+}
+
 /// Archives the logs of the machines of the newest backup.
 pub(super) struct Archiver<'a, C> {
     route: &'a Route<'a, C>,
@@ -197,6 +212,9 @@ impl<'a, C: BackupEndpoint> Archiver<'a, C> {
         self.is_current = false;
         // Before the logs, so that they are complete up to this time.
         let present = wanted(self.route.cluster, self.route.options).await;
+        if let Ok((present, _)) = &present {
+            self.check_cluster(present)?;
+        }
         let mut outdated = self.copy_logs(present.is_ok()).await?;
         let Manifest { machines, failures, .. } = &self.newest;
         let failed = machines.iter().filter(|machine| failures.contains_key(&machine.name));
@@ -211,6 +229,7 @@ impl<'a, C: BackupEndpoint> Archiver<'a, C> {
                 has_changed = true;
             }
             self.wall_ms = self.wall_ms.max(present.wall_ms);
+            outdated.extend(resized_groups(&self.newest, &present));
             has_changed |= !self.newest.archives_log || !present.has_catalog_of(&self.newest);
             // The archive lacks a machine that has come and gone since the last round.
             has_changed = has_changed || has_deleted(self.deletion_mark().await?, deletion_mark);
@@ -221,6 +240,17 @@ impl<'a, C: BackupEndpoint> Archiver<'a, C> {
         }
         outdated.extend(failed);
         Ok((has_changed || !outdated.is_empty()).then_some(outdated))
+    }
+
+    /// Fails if a restored or recovered cluster answers now. Its logs do not continue those in the archive.
+    fn check_cluster(&self, present: &Manifest) -> Result<(), Error> {
+        if self.logs.is_empty() || present.cluster == self.newest.cluster {
+            return Ok(());
+        }
+        Err(Error::FailedPrecondition(format!(
+            "the cluster {:016x} has replaced the cluster {:016x}: the next attempt begins its archive",
+            present.cluster, self.newest.cluster
+        )))
     }
 
     async fn deletion_mark(&mut self) -> Result<u64, Error> {

@@ -10,9 +10,12 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use prost::Message;
 
+use super::claims::Claims;
 use super::cut::{Cut, Dependency, decode_manifest, lower_to_cut};
 use super::plan::{MachinePlan, RestorePlan, read_entry};
-use super::repository::{REQUESTS_MAX, Repository, SegmentName, coverage_object, ids, manifest_object};
+use super::repository::{
+    REQUESTS_MAX, Repository, SegmentName, chunks_of, coverage_object, ids, manifest_object,
+};
 use super::{BackupEndpoint, RestoreOptions};
 use crate::error::Error;
 use crate::id::{ClusterVersion, Digest};
@@ -42,6 +45,15 @@ impl ArchivedBackup {
             indexes.insert(machine.group, cut.indexes.get(&machine.group).map_or(saved, |it| saved.max(*it)));
         }
         Ok(ArchivedBackup { manifest, indexes, tails: cut.tails })
+    }
+
+    /// Whether a standby at a cut would need fewer entries of some log if it began with this backup.
+    pub fn skips_entries_after(&self, cut: &Indexes) -> Result<bool, Error> {
+        let mut saved = Indexes::new();
+        for machine in &self.manifest.machines {
+            saved.insert(machine.group, machine.head()?.index.0);
+        }
+        Ok(cut.iter().any(|(group, index)| saved.get(group).is_none_or(|saved| saved > index)))
     }
 }
 
@@ -92,30 +104,41 @@ pub(crate) struct Advance<'a> {
 
 /// Reads the backups and the archived log of one cluster.
 pub(crate) struct ArchiveReader {
-    repository: Repository,
-    cluster: u64,
+    pub repository: Arc<Repository>,
+    pub cluster: u64,
     /// The backups after the standby's that were read, by id. `None` for those of no use to it.
     backups: Mutex<BTreeMap<String, Option<Arc<ArchivedBackup>>>>,
+    /// The cluster of each of those that is a backup of another whole cluster.
+    foreign: Mutex<BTreeMap<String, u64>>,
     /// By group: the segments that were listed and may still be needed, in order.
     segments: Mutex<HashMap<u64, Vec<SegmentName>>>,
 }
 
 impl ArchiveReader {
-    /// Checks that a location has an archive of `cluster`, or without one that of a single cluster.
+    /// Checks that a location has an archive of `cluster` or its successor, or without one that of a single
+    /// history. Returns the cluster to follow first.
     pub async fn find_cluster(repository: &Repository, cluster: Option<u64>) -> Result<u64, Error> {
         let (inventory, location) = (repository.inventory().await?, repository.location());
         let archived = inventory.backups.iter().filter(|it| is_archived(it, inventory.cuts.get(&it.id())));
+        let claims = repository.claims().await?;
         let mut found = Vec::from_iter(archived.map(|backup| backup.cluster));
+        found.retain(|cluster| !claims.is_copy(*cluster));
+        let newest = found.last().copied().unwrap_or_default();
         found.sort_unstable();
         found.dedup();
+
+        let archiver_of = |cluster| claims.archiver(claims.history_of(cluster)).cluster;
+        let is_related = |one: u64, other: u64| claims.history_of(one) == claims.history_of(other);
         let names = Vec::from_iter(found.iter().map(|cluster| format!("{cluster:016x}"))).join(" and ");
         match (cluster, &found[..]) {
             (_, []) => Err(Error::NotFound(format!(
                 "{location} has no backup of a whole cluster with an archived log: start that cluster's \
                  nodes with --backup and --archive-log. It needs release 0.4.0 or a later one"
             ))),
-            (Some(cluster), _) if found.contains(&cluster) => Ok(cluster),
-            (None, [cluster]) => Ok(*cluster),
+            (Some(cluster), _) if found.iter().any(|it| is_related(*it, cluster)) => Ok(cluster),
+            (None, _) if found.iter().all(|it| is_related(*it, newest)) => {
+                Ok(if found.contains(&archiver_of(newest)) { archiver_of(newest) } else { newest })
+            }
             (Some(cluster), _) => Err(Error::FailedPrecondition(format!(
                 "this standby follows the cluster {cluster:016x}, and {location} has the archive of {names}: \
                  give the former location, or an empty data directory"
@@ -127,22 +150,62 @@ impl ArchiveReader {
         }
     }
 
-    pub fn new(repository: Repository, cluster: u64) -> ArchiveReader {
-        ArchiveReader { repository, cluster, backups: Mutex::default(), segments: Mutex::default() }
+    pub fn new(repository: Arc<Repository>, cluster: u64) -> ArchiveReader {
+        ArchiveReader {
+            repository,
+            cluster,
+            backups: Mutex::default(),
+            foreign: Mutex::default(),
+            segments: Mutex::default(),
+        }
     }
 
-    /// Fails unless the location answers, and has a backup of the cluster. An emptied one has no later
-    /// entries either, but proves nothing by that.
-    pub async fn check_present(&self) -> Result<(), Error> {
+    /// The time at which the cluster's archive ends. Fails if the location has none: an emptied one has no
+    /// later entries either, but proves nothing by that.
+    pub async fn end_ms(&self) -> Result<u64, Error> {
         let listed = self.repository.objects.list("backups").await?;
         self.repository.objects.unlock_listed(&listed).await?;
         for id in Vec::from_iter(ids(&listed, ".manifest")).into_iter().rev() {
-            if self.backup(id.to_owned()).await?.is_some() {
-                return Ok(());
+            if let Some(backup) = self.backup(id.to_owned()).await? {
+                return Ok(self.coverage(id).await?.until_ms.max(backup.manifest.moment_ms()));
             }
         }
         let (location, cluster) = (self.repository.location(), self.cluster);
-        Err(Error::NotFound(format!("{location} has no archive of the cluster {cluster:016x} any more")))
+        Err(Error::NotFound(format!("{location} has no archive of the cluster {cluster:016x}")))
+    }
+
+    /// Fails if a cluster of another history has taken a backup after the last one that was read of this
+    /// cluster. It may have replaced this one: restores and recoveries before cluster version 12 make no
+    /// claim.
+    pub fn check_unreplaced(&self, claims: &Claims) -> Result<(), Error> {
+        let cluster = self.cluster;
+        let is_unknown =
+            |other: &u64| claims.history_of(*other) != claims.history_of(cluster) && !claims.is_copy(*other);
+        let Some(other) = self.foreign.lock().values().copied().rfind(is_unknown) else { return Ok(()) };
+
+        let location = self.repository.location();
+        Err(Error::FailedPrecondition(format!(
+            "the archive of the cluster {cluster:016x} has ended, and {location} has later backups of the \
+             cluster {other:016x}, which does not claim to continue it. To follow that one, run `statehouse \
+             backup {location} --delete-cluster {cluster:016x}`, and start the standby again with an empty \
+             data directory"
+        )))
+    }
+
+    /// Reads all that a standby needs to begin with a backup.
+    pub async fn check_readable(&self, backup: &ArchivedBackup) -> Result<(), Error> {
+        let hashes = chunks_of(std::slice::from_ref(&backup.manifest));
+        let chunks = stream::iter(hashes).map(|hash| self.repository.chunk(hash)).buffered(REQUESTS_MAX);
+        chunks.map_ok(drop).boxed().try_collect::<()>().await?;
+
+        for machine in &backup.manifest.machines {
+            let mut index = machine.head()?.index.0;
+            while backup.indexes.get(&machine.group).is_some_and(|end| index < *end) {
+                let stretch = self.toward(backup, machine.group, index).await?;
+                index = stretch.entries.last().ok_or_else(|| self.gap(machine.group, index))?.index;
+            }
+        }
+        Ok(())
     }
 
     /// The backup that a standby needs after the one with this id. Without an id, the newest complete one.
@@ -157,6 +220,7 @@ impl ArchiveReader {
         self.repository.objects.unlock_listed(&listed).await?;
         let mut later = Vec::from_iter(ids(&listed, ".manifest").filter(|id| *id > after).map(str::to_owned));
         self.backups.lock().retain(|id, _| later.contains(id));
+        self.foreign.lock().retain(|id, _| later.contains(id));
         if after.is_empty() {
             later.reverse();
         }
@@ -179,10 +243,12 @@ impl ArchiveReader {
             return Ok(known.clone());
         }
         let (manifest, cut) = self.repository.message(manifest_object(&id), decode_manifest).await?;
-        let backup = match manifest.cluster == self.cluster && is_archived(&manifest, cut.as_ref()) {
-            true => Some(Arc::new(ArchivedBackup::new(manifest, cut.unwrap_or_default())?)),
-            false => None,
-        };
+        let mut backup = None;
+        if manifest.cluster != self.cluster && manifest.only.is_empty() {
+            self.foreign.lock().insert(id.clone(), manifest.cluster);
+        } else if manifest.cluster == self.cluster && is_archived(&manifest, cut.as_ref()) {
+            backup = Some(Arc::new(ArchivedBackup::new(manifest, cut.unwrap_or_default())?));
+        }
         self.backups.lock().insert(id, backup.clone());
         Ok(backup)
     }
@@ -308,8 +374,8 @@ impl ArchiveReader {
     fn gap(&self, group: u64, after: u64) -> Error {
         let folder = format!("{}/log/{:016x}-{group}", self.repository.location(), self.cluster);
         Error::NotFound(format!(
-            "the archive has a gap after index {after} in {folder}: put the missing files back, or start the \
-             standby again with an empty data directory"
+            "the archive has a gap after index {after} in {folder}: the standby goes on after the first \
+             cluster's next backup, or once the missing files are back"
         ))
     }
 

@@ -8,6 +8,7 @@
 //! # Layout
 //! - `location`: where backups are; `store`: checksummed objects; `lock`: keeps programs apart
 //! - `follow`: reads the archive for a standby
+//! - `claims`: say which cluster continues a history; `fence`: makes a cluster obey them
 //! - `cipher`: encrypts objects; `keys`: the keys of a location
 //! - `repository`: the objects of backups; `rows`: the format of a machine's state
 //! - `coverage`: the times that can be restored; `verify`: finds damage; `prune`: deletes backups
@@ -23,9 +24,11 @@ mod archive;
 mod bindings;
 mod chunks;
 mod cipher;
+pub(crate) mod claims;
 mod corrections;
 mod coverage;
 mod cut;
+pub(crate) mod fence;
 pub(crate) mod follow;
 mod host_rows;
 mod keys;
@@ -62,7 +65,9 @@ pub use self::schedule::{Schedule, ScheduleEvent};
 pub use self::selection::{RestoreOptions, RestorePoint};
 pub(crate) use self::unsaved::LAST_GOOD_SNAPSHOT;
 pub use crate::messages::backup as messages;
-pub use crate::messages::backup_steps::{BackupEndpoint, ExportStep, ImportStep, STEP_BYTES_MAX, timestamp};
+pub use crate::messages::backup_steps::{
+    BackupEndpoint, ExportStep, FenceChange, ImportStep, STEP_BYTES_MAX, timestamp,
+};
 
 use crate::error::Error;
 use crate::messages::backup::Manifest;

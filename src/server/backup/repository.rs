@@ -8,6 +8,7 @@
 //! | `chunks/HH/HASH` | a part of a state or a component, which backups share |
 //! | `log/CLUSTER-GROUP/FIRST-LAST` | a [`LogSegment`] of these indexes, perhaps with a hash |
 //! | `tails/CLUSTER-GROUP/FIRST-LAST` | the same, for a cut |
+//! | `fences/HISTORY-GENERATION-CLUSTER.KIND` | see `claims` |
 //! | `locks/NAME/HOLDER`, `backups/HOLDER.reader` | see `lock` |
 //!
 //! Must never delete an object with another name.

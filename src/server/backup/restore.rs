@@ -13,7 +13,9 @@ use super::host_rows::HostRows;
 use super::plan::{MachinePlan, RestorePlan, listed, read_entry};
 use super::repository::Repository;
 use super::selection::RestoreOptions;
-use super::{BackupEndpoint, ImportStep, OnProgress, PIECE_BYTES, SMALL_STATE_BYTES_MAX, describe};
+use super::{
+    BackupEndpoint, FenceChange, ImportStep, OnProgress, PIECE_BYTES, SMALL_STATE_BYTES_MAX, describe,
+};
 use crate::access::{ApplicationChange, BindingAction, PartKind};
 use crate::error::Error;
 use crate::id::ClusterVersion;
@@ -211,6 +213,7 @@ impl RestorePlan<'_> {
             let record = SavedRules { roles: vec![application.command()], ..SavedRules::default() };
             cluster.import(ImportStep::Rules(record)).await?;
         }
+        self.pass_on_history(cluster, &present, &mut restored.warnings).await;
         // Last, because the rules may lock this client out.
         match (rules, own_rules) {
             (Some(rules), None) => {
@@ -223,6 +226,29 @@ impl RestorePlan<'_> {
             (None, _) => {}
         }
         Ok(restored)
+    }
+
+    /// Tells a cluster that had no machines `before` which history it continues now, or adds a warning.
+    async fn pass_on_history(
+        &self,
+        cluster: &impl BackupEndpoint,
+        before: &Manifest,
+        warnings: &mut Vec<String>,
+    ) {
+        let is_whole = before.machines.is_empty() && self.backup.only.is_empty();
+        if !is_whole || ClusterVersion(before.cluster_version) < ClusterVersion::FENCES {
+            return;
+        }
+
+        let passed = async {
+            let history = self.repository.claims().await?.history_of(self.backup.cluster);
+            cluster.change_fence(FenceChange::History(history)).await
+        };
+        if let Err(why) = passed.await {
+            warnings.push(format!(
+                "the cluster will not fence the former one, and no standby will follow it on its own: {why}"
+            ));
+        }
     }
 }
 

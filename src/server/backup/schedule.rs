@@ -17,13 +17,14 @@ use tokio::sync::watch;
 
 use super::BackupEndpoint;
 use super::archive::{Archiver, Route};
+use super::fence::FenceWatcher;
 use super::lock::{self, locked};
 use super::repository::Repository;
 use super::save::{LogUse, SaveContext, SaveOptions, Summary, check_own_location, save_for, wanted};
 use super::verify::Scrubber;
 use crate::error::Error;
 use crate::messages::backup::Manifest;
-use crate::time::Clock;
+use crate::time::{self, Clock};
 
 /// Pause after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -87,11 +88,54 @@ impl Schedule {
     }
 
     /// Runs until `stop` completes. Then archives the last entries, and lets another program take over.
+    /// Meanwhile passes a fence in the location on to the cluster.
     ///
     /// # Errors
     /// Why the last entries were not archived.
     #[doc(hidden)]
     pub async fn run_until(
+        &self,
+        cluster: &impl BackupEndpoint,
+        repository: &Repository,
+        holder: u64,
+        report: OnEvent<'_>,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), Error> {
+        let mut has_failed = false;
+        let log = move |problem: Option<String>| {
+            if !std::mem::replace(&mut has_failed, problem.is_some())
+                && let Some(problem) = problem
+            {
+                tracing::warn!("{problem}");
+            }
+        };
+
+        let mut watcher = FenceWatcher::new(cluster, repository, &|_| ());
+        tokio::select! {
+            result = self.work_until(cluster, repository, holder, report, stop) => result,
+            never = Box::pin(watcher.run(log)), if self.archives_cluster() => match never {},
+        }
+    }
+
+    /// Whether the location gets the whole history of the cluster, so that a standby can continue it.
+    #[doc(hidden)]
+    pub fn archives_cluster(&self) -> bool {
+        self.archive_log && self.options.machine.is_none()
+    }
+
+    /// Fails if the schedule could not begin. Leaves nothing in the location.
+    pub(crate) async fn probe(
+        &self,
+        cluster: &impl BackupEndpoint,
+        repository: &Repository,
+    ) -> Result<(), Error> {
+        check_own_location(cluster, repository).await?;
+        repository.check_encryption().await?;
+        locked(&repository.objects, (lock::WRITE, time::seed()), Box::pin(async { Ok(()) })).await
+    }
+
+    /// Like [`run_until`](Self::run_until), for a caller that watches the fence.
+    pub(crate) async fn work_until(
         &self,
         cluster: &impl BackupEndpoint,
         repository: &Repository,

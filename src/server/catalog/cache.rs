@@ -10,6 +10,7 @@ use super::balance::{BalanceSettings, MachinePlacement, NodePlacement};
 use super::destinations::Destination;
 use super::keys;
 use super::record::{MachineRecord, ModuleRecord, NodeRecord, ReplicaRecord, digest_of};
+use super::succession::Succession;
 use crate::access::v1::{ReservedFunctions, UserBan};
 use crate::access::{AnonymousAccess, ApplicationRecord, Binding, EnvironmentRole, Issuer, Rules, Settings};
 use crate::error::Fault;
@@ -58,6 +59,8 @@ pub struct Catalog {
     pub(crate) balance: BalanceSettings,
     /// The cluster that this one follows as its standby, or has followed.
     pub(crate) followed: Option<u64>,
+    /// The history that the cluster continues, and its fence.
+    pub(crate) succession: Succession,
     node_placements: BTreeMap<NodeId, NodePlacement>,
     pub(crate) placements: BTreeMap<GroupId, MachinePlacement>,
     /// The cluster's version, if it was ever raised.
@@ -142,6 +145,7 @@ impl Catalog {
                 Arc::make_mut(&mut self.rules).settings = settings;
             }
             _ if key == keys::FOLLOWED => self.followed = Some(number()?),
+            _ if key == keys::SUCCESSION => self.succession = decode(key, value)?.unwrap_or_default(),
             _ if key == keys::VERSION => self.raised = Some(ClusterVersion(number()?)),
             _ => {}
         }
@@ -195,6 +199,7 @@ impl Catalog {
             destinations: present.destinations.clone(),
             balance: present.balance,
             followed: present.followed,
+            succession: present.succession,
             node_placements: present.node_placements.clone(),
             raised: present.raised,
         }

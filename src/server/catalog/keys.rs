@@ -53,6 +53,8 @@ pub(super) const INDEXED: &[u8] = b"i";
 pub(super) const VERSION: &[u8] = b"v";
 /// The id of the cluster that this one has followed as its standby, big-endian.
 pub(super) const FOLLOWED: &[u8] = b"f";
+/// The history that the cluster continues, and its fence.
+pub(super) const SUCCESSION: &[u8] = b"S";
 /// The last group id assigned.
 pub(super) const LAST_GROUP: &[u8] = b"g";
 /// The last replica id assigned.

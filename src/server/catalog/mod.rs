@@ -11,6 +11,7 @@
 //! - `guest`: executes the commands; `nodes`, `machines`, `modules`, `access`, `issuers`, `destinations`,
 //!   `applications`, `bindings`, `balance`, `bans`: the changes to each
 //! - `placement`: chooses nodes for replicas; `mirror`: gives a standby the rules of a backup
+//! - `succession`: the history that the cluster continues, and its fence
 //! - `cache`: the in-memory copy of the catalog on each node; `copies`: makes the next one
 //! - `wanted`: the membership that each group is to have
 
@@ -32,6 +33,7 @@ mod nodes;
 mod placement;
 mod record;
 mod store;
+mod succession;
 mod tags;
 #[cfg(test)]
 mod tests;
@@ -59,6 +61,7 @@ pub use self::record::{
     Change, MachineRecord, MachineUpgraded, ModuleRecord, NodeRecord, RefusalCode, ReplicaGone,
     ReplicaRecord, Survivor,
 };
+pub(crate) use self::succession::Succession;
 use crate::id::{Digest, ReplicaId};
 use crate::machine::environment;
 

@@ -30,11 +30,13 @@ pub(super) enum CommandKind {
     Application,
     /// [`Mirror`](super::Mirror).
     Mirror,
+    /// A change of the [`Succession`](super::Succession).
+    Succession,
 }
 
 /// The tags of each kind. The order is a replicated rule: if a command has fields of several kinds, the first
 /// kind that can read it counts.
-const TAGS: [(CommandKind, &[u32]); 9] = [
+const TAGS: [(CommandKind, &[u32]); 10] = [
     (CommandKind::Change, &[1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13]),
     (CommandKind::RemoveModule, &[100, 110, 111]),
     (CommandKind::Destination, &[101, 102]),
@@ -44,6 +46,7 @@ const TAGS: [(CommandKind, &[u32]); 9] = [
     (CommandKind::Issuer, &[140, 141, 142, 143, 144, 145, 149]),
     (CommandKind::Application, &[160]),
     (CommandKind::Mirror, &[190]),
+    (CommandKind::Succession, &[200]),
 ];
 
 /// The kinds of which a command has fields, in the order of [`TAGS`]. Empty if the bytes are no message.
@@ -72,7 +75,9 @@ mod tests {
     use super::*;
     use crate::access::{ApplicationChange, BindingAction};
     use crate::catalog::record::Command;
-    use crate::catalog::{BalanceChange, BanChange, DestinationChange, IssuerChange, Mirror, RemoveModule};
+    use crate::catalog::{
+        BalanceChange, BanChange, DestinationChange, IssuerChange, Mirror, RemoveModule, succession,
+    };
 
     /// The highest tag whose key has two bytes.
     const TAG_MAX: u32 = 2_047;
@@ -94,6 +99,7 @@ mod tests {
             CommandKind::Issuer => IssuerChange::of_command(command).is_some(),
             CommandKind::Application => ApplicationChange::of_command(command).is_some(),
             CommandKind::Mirror => Mirror::of_command(command).is_some(),
+            CommandKind::Succession => succession::of_command(command).is_some(),
         }
     }
 

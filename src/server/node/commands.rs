@@ -160,6 +160,9 @@ impl Commands {
         consistency: Consistency,
     ) -> Result<QueryResponse, Error> {
         let _inside = self.lifecycle.enter()?;
+        if !matches!(consistency, Consistency::Local { .. }) {
+            self.catalog.check_unfenced()?;
+        }
         let found = self.router.find_ready(machine).await?;
         let mut answered = Err(Error::NotLeader { leader: None });
         let is_elsewhere = || found.is_read_elsewhere() || self.router.yields(found.record.group());

@@ -34,7 +34,8 @@ pub struct StandbyRecord {
     /// The cluster that is followed, and its location.
     pub cluster: u64,
     pub location: String,
-    /// The id of the backup whose machines and rules the standby has. Empty until the first is restored.
+    /// The id of the backup whose machines and rules the standby has. Empty until the first is restored, and
+    /// while the standby starts over.
     pub backup: String,
     /// A hash of that backup's users.
     pub users_hash: String,
@@ -44,6 +45,20 @@ pub struct StandbyRecord {
     pub complete_ms: u64,
     /// Describes a hash that has differed from the archived one. The standby follows no further then.
     pub divergence: Option<String>,
+    /// Whether the node was promoted, and has yet to write the fence for the other cluster.
+    #[serde(default)]
+    pub owes_fence: bool,
+}
+
+/// What a node does with a location, besides following and backing up.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LocationUse {
+    /// It looks for a fence in its own location.
+    Watching,
+    /// It writes the fence into the location that it follows, or probes whether it could.
+    Fencing,
+    /// As a standby, it probes its own location.
+    Backups,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -74,6 +89,8 @@ pub struct Following {
     pub complete_ms: AtomicU64,
     /// Why the last attempt to follow has failed.
     pub problem: Mutex<Option<String>>,
+    /// The uses of locations whose last attempt has failed, each with its problem.
+    location_problems: Mutex<BTreeMap<LocationUse, String>>,
 }
 
 impl Following {
@@ -105,6 +122,28 @@ impl Following {
 
     pub fn is_standby(&self) -> bool {
         self.is_standby.load(Ordering::Acquire)
+    }
+
+    /// Fails on a standby that has no whole cut.
+    pub fn check_restored(&self) -> Result<(), Error> {
+        if self.is_standby() && self.record().is_none_or(|record| record.backup.is_empty()) {
+            let why = "the standby has not restored a backup yet: see `statehouse doctor`";
+            return Err(Error::FailedPrecondition(why.into()));
+        }
+        Ok(())
+    }
+
+    /// Records the result of an attempt to use a location, and logs a new problem.
+    pub fn note_location(&self, location_use: LocationUse, problem: Option<String>) {
+        let mut problems = self.location_problems.lock();
+        let Some(problem) = problem else { return drop(problems.remove(&location_use)) };
+        if problems.insert(location_use, problem.clone()).is_none() {
+            tracing::warn!("{problem}");
+        }
+    }
+
+    pub fn location_problem(&self, location_use: LocationUse) -> Option<String> {
+        self.location_problems.lock().get(&location_use).cloned()
     }
 
     /// `None` if the node has never been a standby.
@@ -140,7 +179,8 @@ impl Following {
     /// `None` if the node has never been a standby.
     pub fn report(&self, now_ms: u64) -> Option<StandbyReport> {
         let record = self.record()?;
-        let complete_ms = Some(self.complete_ms.load(Ordering::Relaxed)).filter(|time_ms| *time_ms > 0);
+        let complete_ms = self.complete_ms.load(Ordering::Relaxed);
+        let complete_ms = (complete_ms > 0 && !record.backup.is_empty()).then_some(complete_ms);
         let problem = match record.phase {
             StandbyPhase::Following => record.divergence.clone().or_else(|| self.problem.lock().clone()),
             StandbyPhase::Promoting => {

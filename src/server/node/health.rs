@@ -108,6 +108,7 @@ impl Health {
         }
         let found = [
             ("majority", self.check_majority().err().map(|why| Problem::Failure(why.to_string()))),
+            ("fence", self.fence_problem()),
             ("peers", self.unreachable_peers()),
             ("machines", self.unavailable_machines()),
             ("halted", self.halted_machines()),

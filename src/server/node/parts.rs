@@ -105,8 +105,17 @@ impl NodeParts {
         let users = Arc::new(Users::new(&base, &router, &reports));
         let membership = Arc::new(ClusterMembership::new(&base, &router));
         let reconciler = Arc::new(Reconciler::new(&base, &router, &modules, removal, found));
-        let backups =
-            Backups::new(&base, &router, &modules, &machines, &leases, &users, &reconciler, &consistency);
+        let backups = Backups::new(
+            &base,
+            &router,
+            &modules,
+            &machines,
+            &leases,
+            &users,
+            &reconciler,
+            &consistency,
+            &reports,
+        );
         NodeParts {
             safeguards: Arc::new(SafeguardTasks::new(&base, &router, &modules, &machines, &versions)),
             deliveries,

@@ -85,7 +85,7 @@ pub(super) fn open(config: NodeConfig, Joined { directory, net }: Joined) -> Res
         name: config.name.clone(),
         log: log.queue(),
         log_reader,
-        log_holds: LogHolds::new(clock),
+        log_holds: LogHolds::load(clock, &directory),
         disputes: Disputes::load(&directory),
         following: Following::load(&directory)?,
         state: Arc::new(state),

@@ -194,6 +194,8 @@ fn a_gap_in_the_archive_is_counted_and_is_no_damage() {
     wait_covered(&location, &moment());
     assert_eq!(metric(&node, "backup_archive_gaps_total"), 0);
     node.stop();
+    // As if the archiver had been away for five minutes.
+    fs::remove_file(root.path().join("a/log-holds")).unwrap();
     let node = start(root.path(), "a", &[]);
     node.run(["apply", "sum", "1"]).ok();
     let lost = moment();

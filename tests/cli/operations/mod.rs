@@ -12,6 +12,7 @@ mod cuts;
 mod damaged_backups;
 mod damaged_disks;
 mod encryption;
+mod fences;
 mod forwarding;
 mod full_disk;
 mod half_made;

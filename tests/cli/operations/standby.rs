@@ -17,13 +17,13 @@ fn first_cluster(root: &Path, name: &str, location: &str, options: &[&str]) -> N
     node
 }
 
-fn standing(standby: &Node) -> Value {
+pub(super) fn standing(standby: &Node) -> Value {
     standby.run(["status", "--json"]).json()["standby"].take()
 }
 
 /// Waits until a standby says that it has all commands that were acknowledged before the call.
 #[track_caller]
-fn wait_current(standby: &Node) {
+pub(super) fn wait_current(standby: &Node) {
     let now = statehouse::backup::timestamp(Clock::start().now().wall_ms);
     WAIT.until_ok("the standby has caught up", || {
         let shown = standing(standby);
@@ -33,7 +33,7 @@ fn wait_current(standby: &Node) {
 }
 
 #[track_caller]
-fn read(standby: &Node, key: &str) -> String {
+pub(super) fn read(standby: &Node, key: &str) -> String {
     standby.run(["kv", "get", key, "--consistency", "local"]).ok().to_owned()
 }
 
@@ -81,9 +81,9 @@ fn a_standby_serves_reads_follows_the_catalog_and_becomes_a_cluster() {
     let standby = start(root, "standby", &following);
     wait_current(&standby);
     first.kill();
-    let before = files(&location);
 
     let promoted = standby.run(["cluster", "promote", "--json"]).json();
+    let before = files(&location);
     assert_eq!(promoted["warnings"], serde_json::json!([]));
     assert_eq!(promoted["paused_outboxes"], serde_json::json!(["reused"]));
     assert_has(standby.run(["cluster", "promote"]).ok(), &["acknowledged before 2", "outbox resume reused"]);
@@ -267,6 +267,140 @@ fn a_standby_records_the_module_of_an_upgrade() {
     first.run(["machine", "upgrade", "sum", "--module", &next, "--timeout", "600"]).ok();
     WAIT.until("the catalog has the upgrade", || module(&standby) != former);
     assert_eq!(module(&standby), module(&first));
+}
+
+#[test]
+fn a_standby_gets_over_a_gap_and_over_pruned_modules_by_a_later_backup() {
+    let root = directory();
+    let (root, location) = (root.path(), path(root.path(), "archive"));
+    let first = first_cluster(root, "first", &location, &["--backup-every", "1s", "--backup-keep", "1"]);
+    first.run(["machine", "create", "sum", "--module", &component("counter"), "--timeout", "600"]).ok();
+    let prune_all = || {
+        for _ in 0..2 {
+            let former = manifests(&location);
+            WAIT.until("a backup is pruned", || manifests(&location).iter().all(|it| !former.contains(it)));
+        }
+    };
+    let standby = start(root, "standby", &["--follow", &location]);
+    wait_current(&standby);
+    standby.stop();
+
+    first.run(["kv", "put", "a", "1"]).ok();
+    prune_all();
+    files(&format!("{location}/log")).into_iter().for_each(|file| drop(fs::remove_file(file)));
+    let standby = start(root, "standby", &["--follow", &location]);
+    wait_current(&standby);
+    assert_eq!(read(&standby, "a"), "1");
+    standby.stop();
+
+    for name in *b"abcd" {
+        let next = path(root, "next.wasm");
+        fs::write(&next, [&fs::read(component("counter")).unwrap()[..], &[0, 2, 1, name]].concat()).unwrap();
+        first.run(["machine", "upgrade", "sum", "--module", &next, "--timeout", "600"]).ok();
+    }
+    let modules = || first.run(["module", "list"]).ok().lines().count();
+    let before = modules();
+    WAIT.until("a module is pruned", || {
+        first.run(["module", "prune", "--yes", "--older-than=0s"]).code == 0 && modules() < before
+    });
+    first.run(["kv", "put", "a", "2"]).ok();
+    prune_all();
+    let standby = start(root, "standby", &["--follow", &location]);
+    wait_current(&standby);
+    assert_eq!(read(&standby, "a"), "2");
+    standby.run(["doctor"]).ok();
+}
+
+#[test]
+fn restarts_of_a_single_node_leave_no_gap_for_an_archiver_that_pauses() {
+    let root = directory();
+    let (root, location) = (root.path(), path(root.path(), "archive"));
+    let address = free_address();
+    let options = ["--bootstrap", "--client", &address];
+    let mut node = start(root, "first", &options);
+    let archiver = archive::archiver(&node, &location);
+    archiver.signal(Signal::STOP);
+
+    let mut moments = Vec::new();
+    for value in ["1", "2"] {
+        node.stop();
+        node = start(root, "first", &options);
+        node.run(["kv", "put", "a", value]).ok();
+        moments.push(archive::moment());
+    }
+    archiver.signal(Signal::CONT);
+    archive::wait_covered(&location, &moments[1]);
+
+    node.run(["restore", &location, "--machine", "kv", "--as", "copy", "--to", &moments[0]]).ok();
+    assert_eq!(node.run(["kv", "--machine", "copy", "get", "a"]).ok(), "1");
+}
+
+#[test]
+fn a_standby_is_ready_once_it_has_data_and_reports_a_location_that_it_could_not_use() {
+    let root = directory();
+    let (root, [location, own]) = (root.path(), ["archive", "own"].map(|it| path(root.path(), it)));
+    let first = first_cluster(root, "first", &location, &[]);
+    first.run(["kv", "put", "a", "1"]).ok();
+    first.stop();
+    fs::rename(format!("{location}/chunks"), root.join("chunks")).unwrap();
+    fs::create_dir(&own).unwrap();
+    fs::write(format!("{own}/locks"), "").unwrap();
+
+    let [client, http] = [free_address(), free_address()];
+    let options =
+        ["--follow", &location, "--backup", &own, "--etcd=127.0.0.1:0", "--client", &client, "--http", &http];
+    let _standby = Background::start(serve(root, "standby", &options).stderr(Stdio::null()));
+    let doctor = || offline(&["doctor", "--endpoints", &client]);
+    WAIT.until("doctor names the missing data", || doctor().text().contains("is missing"));
+    let (code, page) = crate::harness::process::page(&http, "/readyz");
+    assert!(code == 503 && page.contains("has not restored a backup"), "{page}");
+
+    fs::rename(root.join("chunks"), format!("{location}/chunks")).unwrap();
+    // A start that waited for the machine of `--etcd` would take two minutes.
+    let soon = Wait::up_to(Duration::from_secs(100)).every_ms(100);
+    soon.until("the standby is ready", || crate::harness::process::page(&http, "/readyz").0 == 200);
+    let get = ["kv", "get", "a", "--consistency=local", "--endpoints", &client];
+    WAIT.until("it has the log too", || offline(&get).text() == "1");
+
+    let done = doctor();
+    assert!(done.code == 1 && done.text().contains("after a promotion, backups would fail"), "{done:?}");
+    fs::remove_file(format!("{own}/locks")).unwrap();
+    WAIT.until("doctor is content", || doctor().code == 0);
+}
+
+#[test]
+fn a_standby_takes_a_later_number_of_replicas() {
+    let root = directory();
+    let (root, location) = (root.path(), path(root.path(), "archive"));
+    let first = first_cluster(root, "first", &location, &[]);
+    first.run(["machine", "create", "one", "--module", "builtin:kv", "--replicas", "1"]).ok();
+    let standby = start(root, "standby", &["--follow", &location]);
+    wait_current(&standby);
+
+    first.run(["machine", "replicas", "one", "3"]).ok();
+    standby.run(["cluster", "promote"]).ok();
+    let _second = start(root, "second", &["--join", &standby.client]);
+    wait_replicated(&standby, "one", 2);
+}
+
+#[test]
+fn a_standby_neither_follows_nor_ignores_a_new_cluster_in_its_location() {
+    let root = directory();
+    let (root, location) = (root.path(), path(root.path(), "archive"));
+    let first = first_cluster(root, "first", &location, &[]);
+    first.run(["kv", "put", "a", "1"]).ok();
+    let standby = start(root, "standby", &["--follow", &location]);
+    wait_current(&standby);
+    first.kill();
+
+    expire_locks(&location);
+    let _empty = first_cluster(root, "empty", &location, &[]);
+    archive::wait_covered(&location, &archive::moment());
+    standby.run(["cluster", "promote"]).failed(1, &["does not claim to continue it", "--accept-data-loss"]);
+    WAIT.until("doctor names it", || {
+        standby.run(["doctor"]).text().contains("does not claim to continue it")
+    });
+    assert_eq!(read(&standby, "a"), "1");
 }
 
 #[test]

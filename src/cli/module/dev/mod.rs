@@ -179,6 +179,7 @@ impl Develop {
             server.with_dev_login(&workspace.data()),
             &listen,
             lifecycle::development_options(None).with_limits(file.limits),
+            None,
         )
         .await
     }

@@ -135,7 +135,10 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
         )],
     ),
     ("statehouse.destinations.v1.DestinationSetup", &[(ADMINISTER, &["Set"], &["Compare", "List"])]),
-    ("statehouse.v1.Backups", &[(ADMINISTER, &["Import"], &["Export", "ReadAccounts"])]),
+    (
+        "statehouse.v1.Backups",
+        &[(ADMINISTER, &["Import", "ChangeFence"], &["Export", "ReadAccounts", "DescribeFence"])],
+    ),
     ("statehouse.v1.Nodes", &[(Need::OfCalls, &[], &["Status"]), (MONITOR, &[], &["Survey"])]),
     (
         "statehouse.v1.Users",
@@ -226,9 +229,11 @@ pub fn is_administrative(path: &str) -> bool {
 }
 
 /// Whether a standby must refuse a path, because it may change what the standby copies from another cluster.
+/// A fenced cluster refuses the same paths.
 pub fn is_refused_by_standby(path: &str) -> bool {
     let method = of(path);
-    const OWN: [&str; 3] = ["Members/PromoteStandby", "Members/FinalizeUpgrade", "Users/IssueToken"];
+    const OWN: [&str; 4] =
+        ["Backups/ChangeFence", "Members/PromoteStandby", "Members/FinalizeUpgrade", "Users/IssueToken"];
     let is_own = path.strip_prefix("/statehouse.v1.").is_some_and(|name| OWN.contains(&name));
     !is_own && (is_administrative(path) || !method.reads && method.need.is_for_changes())
 }

@@ -5,7 +5,10 @@ use tonic::{Request, Response};
 
 use crate::api::{GrpcResult, GrpcServices, audit, refused};
 use crate::backup::{self, BackupEndpoint, ImportStep};
-use crate::messages::backup::{ExportRequest, ImportRequest, RestoreMachine, StepResponse};
+use crate::messages::backup::{
+    ChangeFenceRequest, DescribeFenceRequest, ExportRequest, FenceStatus, ImportRequest, RestoreMachine,
+    StepResponse,
+};
 use crate::proto::v1::backups_server::Backups;
 use crate::proto::v1::{ReadAccountsRequest, ReadAccountsResponse};
 
@@ -21,6 +24,16 @@ impl Backups for GrpcServices {
             self.0.node.accounts_with(request.into_inner().machines).await.map_err(refused)?;
         let accounts = found.iter().map(|accounts| accounts.encode_to_vec().into()).collect();
         Ok(Response::new(ReadAccountsResponse { accounts, unchecked }))
+    }
+
+    async fn describe_fence(&self, request: Request<DescribeFenceRequest>) -> GrpcResult<FenceStatus> {
+        self.0.node.describe_fence(request.into_inner().confirm).await.map(Response::new).map_err(refused)
+    }
+
+    async fn change_fence(&self, request: Request<ChangeFenceRequest>) -> GrpcResult<FenceStatus> {
+        let change = backup::step(request.into_inner().change).map_err(refused)?;
+        audit::note_details(format_args!("{change:x?}"));
+        self.0.node.change_fence(change).await.map(Response::new).map_err(refused)
     }
 
     async fn import(&self, request: Request<ImportRequest>) -> GrpcResult<StepResponse> {

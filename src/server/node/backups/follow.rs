@@ -4,18 +4,26 @@
 //! crash or a promotion at any moment finds a whole cut. When the other cluster's catalog has changed, the
 //! standby *adopts* the backup that says so: it takes that backup's rules, modules and new machines, and
 //! moves to its cut in one such step. Machines that the record does not name are deleted.
+//!
+//! If the log does not lead on, because of a gap or because another cluster has taken over, the standby
+//! *starts over*: it gives up its cut, and adopts the newest backup as a new standby would. It cannot be
+//! promoted meanwhile, so it first reads all of that backup.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use prost::Message;
+
 use super::Backups;
 use super::copied_logs::Commit;
 use super::import::token_secret;
+use crate::backup::claims::{ClaimKind, Claims};
+use crate::backup::fence::SILENCE;
 use crate::backup::follow::{Advance, ArchiveReader, ArchivedBackup, Indexes, Stretch};
 use crate::backup::{BackupEndpoint, ExportStep, ImportStep, Repository};
-use crate::catalog::Mirror;
+use crate::catalog::{BalanceChange, MachineRecord, Mirror, ReplicaCount};
 use crate::entry::{Entry, EntryKind};
 use crate::error::Error;
 use crate::id::{ClusterVersion, GroupId, Index, Term};
@@ -33,14 +41,24 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) const LOCATION_TIMEOUT: Duration = Duration::from_secs(4);
 /// While the coverage stands still, all logs are listed at this interval. It is longer than an archiver's.
 const STALLED_MS: u64 = 6_000;
+/// A backup with which the standby could not start over is read again after this time.
+const UNREADABLE_MS: u64 = 60_000;
 /// The most bytes of a backup's rules and destinations, which become one command.
 const RULES_BYTES_MAX: usize = 4_000_000;
 
 impl Backups {
-    /// Makes a new node the standby of the cluster in a location, or lets a standby go on.
+    /// Makes a new node the standby of the cluster in a location, or lets a standby go on. A promoted one
+    /// only writes the fence that it still owes.
     pub async fn follow(self: &Arc<Self>, repository: Repository) -> Result<(), Error> {
         let (record, location) = (self.context.following.record(), repository.location().to_owned());
+        let repository = Arc::new(repository);
         let cluster = match &record {
+            Some(record) if record.phase != StandbyPhase::Following => {
+                *self.followed_archive.lock().await =
+                    Some(ArchiveReader::new(repository.clone(), record.cluster));
+                self.spawn_task(self.clone().tend_fence(repository));
+                return Ok(());
+            }
             None => self.check_unused().await.and(ArchiveReader::find_cluster(&repository, None).await)?,
             Some(record) => {
                 let found = ArchiveReader::find_cluster(&repository, Some(record.cluster));
@@ -55,21 +73,26 @@ impl Backups {
         self.change_record(StandbyPhase::Following, store).await?;
         self.context.raft_loop.send(RaftRequest::Standby(true));
         *self.context.following.problem.lock() = None;
-        *self.followed_archive.lock().await = Some(ArchiveReader::new(repository, cluster));
-        let task = self.lifecycle.spawn(Box::pin(self.clone().follow_until_promoted()));
-        self.lifecycle.tasks.lock().push(task);
+        *self.followed_archive.lock().await = Some(ArchiveReader::new(repository.clone(), cluster));
+        self.spawn_task(self.clone().follow_until_promoted());
+        self.spawn_task(self.clone().tend_fence(repository));
         Ok(())
+    }
+
+    fn spawn_task(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let task = self.lifecycle.spawn(Box::pin(task));
+        self.lifecycle.tasks.lock().push(task);
     }
 
     /// Pauses for each attempt at a promotion.
     async fn follow_until_promoted(self: Arc<Self>) {
         loop {
             let mut requests = self.promotion_requests.subscribe();
-            let archive = self.followed_archive.lock().await;
+            let mut archive = self.followed_archive.lock().await;
             let is_following =
                 self.context.following.record().is_some_and(|it| it.phase == StandbyPhase::Following);
-            let Some(reader) = archive.as_ref().filter(|_| is_following) else { return };
-            let mut follower = Follower::new(&self, reader);
+            let Some(reader) = archive.as_mut().filter(|_| is_following) else { return };
+            let mut follower = Follower::new(&self, reader, Purpose::KeepingUp);
             tokio::select! {
                 () = follower.keep_up() => {}
                 _ = requests.changed() => {}
@@ -77,19 +100,22 @@ impl Backups {
         }
     }
 
-    /// Applies all that the archive has. Fails soon if its location does not answer.
-    pub(super) async fn apply_rest(self: &Arc<Self>, reader: &ArchiveReader) -> Result<(), Error> {
-        let mut follower = Follower::new(self, reader);
-        let record = follower.record();
-        tokio::time::timeout(LOCATION_TIMEOUT, reader.check_present()).await.map_err(|_| {
-            Error::DeadlineExceeded(format!(
-                "{} has not answered within {LOCATION_TIMEOUT:?}",
-                record.location
-            ))
-        })??;
-        self.commit_cut(&record).await?;
-        while follower.step(true).await? {}
-        Ok(())
+    /// Applies all that the archive has, and returns whether the cut has moved. Fails soon if its location
+    /// does not answer.
+    pub(super) async fn apply_rest(
+        self: &Arc<Self>,
+        reader: &mut ArchiveReader,
+        purpose: Purpose,
+    ) -> Result<bool, Error> {
+        answered(&reader.repository, reader.repository.claims()).await?;
+        let mut follower = Follower::new(self, reader, purpose);
+        self.commit_cut(&follower.record()).await?;
+
+        let mut has_moved = false;
+        while follower.step().await? {
+            has_moved = true;
+        }
+        answered(&reader.repository, reader.end_ms()).await.map(|_| has_moved)
     }
 
     async fn check_unused(&self) -> Result<(), Error> {
@@ -133,21 +159,63 @@ impl Backups {
     }
 }
 
+/// Waits for a few requests to a location, which the disaster may have hit too.
+pub(super) async fn answered<T>(
+    repository: &Repository,
+    requests: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    tokio::time::timeout(LOCATION_TIMEOUT, requests).await.unwrap_or_else(|_| {
+        let location = repository.location();
+        Err(Error::DeadlineExceeded(format!("{location} has not answered within {LOCATION_TIMEOUT:?}")))
+    })
+}
+
+/// Why the archive is read.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Purpose {
+    KeepingUp,
+    /// For a promotion that waits for all of it.
+    Promotion,
+    /// For a promotion that may stop reading at any moment, so that the standby must keep its cut.
+    HurriedPromotion,
+}
+
+/// A backup with which the standby could not start over.
+struct UnreadableBackup {
+    id: String,
+    why: Error,
+    since: Clock,
+}
+
 /// Moves the standby's cut. Exists while the archive is locked.
 struct Follower<'a> {
     backups: &'a Arc<Backups>,
-    reader: &'a ArchiveReader,
+    reader: &'a mut ArchiveReader,
+    purpose: Purpose,
     /// The oldest coverage that was read and that the cut has not reached. The latest may always be ahead.
     unreached: Option<Coverage>,
     /// The end of the last coverage that was read.
     covered_ms: u64,
-    /// Started when that has last changed, or when no log had entries beyond it.
+    /// Started when that has last changed.
+    covered: Clock,
+    /// The same, and also when no log had entries beyond it.
     unchanged: Clock,
+    unreadable: Option<UnreadableBackup>,
 }
 
 impl<'a> Follower<'a> {
-    fn new(backups: &'a Arc<Backups>, reader: &'a ArchiveReader) -> Self {
-        Follower { backups, reader, unreached: None, covered_ms: 0, unchanged: Clock::start() }
+    fn new(backups: &'a Arc<Backups>, reader: &'a mut ArchiveReader, purpose: Purpose) -> Self {
+        let clock = Clock::start();
+        Follower {
+            backups,
+            reader,
+            purpose,
+            unreached: None,
+            covered_ms: 0,
+            covered: clock,
+            unchanged: clock,
+            unreadable: None,
+        }
     }
 
     async fn keep_up(&mut self) {
@@ -158,7 +226,7 @@ impl<'a> Follower<'a> {
                 result = self.backups.commit_cut(&self.record()).await.map(|()| true);
             }
             if result.is_ok() {
-                result = self.step(false).await;
+                result = self.step().await;
             }
             is_committed = result.is_ok();
             let problem = result.as_ref().err().map(ToString::to_string);
@@ -179,13 +247,140 @@ impl<'a> Follower<'a> {
         self.backups.context.following.record().unwrap_or_default()
     }
 
-    /// Moves to a later cut. Returns whether there was one.
-    async fn step(&mut self, is_last: bool) -> Result<bool, Error> {
-        let (backups, record) = (self.backups, self.record());
+    /// Moves to a later cut, or starts over. Returns whether it has done either.
+    async fn step(&mut self) -> Result<bool, Error> {
+        let record = self.record();
         if let Some(why) = &record.divergence {
             return Err(Error::Damaged(why.clone()));
         }
-        backups.router.check_disks()?;
+        self.backups.router.check_disks()?;
+        if self.reader.cluster != record.cluster {
+            *self.reader = ArchiveReader::new(self.reader.repository.clone(), record.cluster);
+        }
+
+        let claims = self.reader.repository.claims().await?;
+        let switched = self.follow_successor(&claims).await;
+        if matches!(switched, Ok(true)) || self.advance_or_skip().await? {
+            return Ok(true);
+        }
+
+        switched?;
+        if self.purpose == Purpose::KeepingUp {
+            self.check_source(&claims)?;
+        }
+        Ok(false)
+    }
+
+    /// Starts over with the cluster that has taken over from the followed one. Returns whether there is one.
+    async fn follow_successor(&mut self, claims: &Claims) -> Result<bool, Error> {
+        let followed = self.reader.cluster;
+        let claim = claims.archiver(claims.history_of(followed));
+        if claim.cluster == followed {
+            return Ok(false);
+        }
+
+        let reader = ArchiveReader::new(self.reader.repository.clone(), claim.cluster);
+        let switch = async {
+            reader.repository.authenticate_claim(claim).await?;
+            let newest = reader.next_backup("", &Indexes::new()).await?;
+            let newest =
+                newest.ok_or_else(|| Error::NotFound("it has yet to take its first backup".into()))?;
+            self.start_over(&reader, &newest).await
+        };
+        switch.await.map(|()| true).map_err(|why| {
+            Error::FailedPrecondition(format!(
+                "the cluster {:016x} has taken over from the cluster {followed:016x}, and cannot be followed \
+                 yet: {why}",
+                claim.cluster
+            ))
+        })
+    }
+
+    /// Fails if the archive no longer has the history's latest commands.
+    fn check_source(&self, claims: &Claims) -> Result<(), Error> {
+        let holder = claims.holder(claims.history_of(self.reader.cluster));
+        if holder.cluster == self.backups.peers.cluster() {
+            let why = "its promotion has fenced the first cluster, and is unfinished: run `statehouse \
+                       cluster promote`";
+            return Err(Error::FailedPrecondition(why.into()));
+        }
+        if holder.kind == ClaimKind::Promoted {
+            return Err(Error::FailedPrecondition(format!(
+                "another standby was promoted, as the cluster {:016x}: start this one again with an empty \
+                 data directory, and let it follow that cluster's location",
+                holder.cluster
+            )));
+        }
+        if Duration::from_nanos(self.covered.elapsed_ns()) >= SILENCE {
+            self.reader.check_unreplaced(claims)?;
+        }
+        Ok(())
+    }
+
+    /// Advances. If objects are missing or damaged, starts over with a backup that is beyond them.
+    async fn advance_or_skip(&mut self) -> Result<bool, Error> {
+        let is_lost =
+            |result: &Result<bool, Error>| matches!(result, Err(Error::NotFound(_) | Error::Damaged(_)));
+        let mut advanced = self.advance().await;
+        if is_lost(&advanced) && self.record().divergence.is_none() {
+            // Pruning may have deleted an object between the list and the read.
+            self.backups.commit_cut(&self.record()).await?;
+            advanced = self.advance().await;
+        }
+
+        let record = self.record();
+        if !is_lost(&advanced) || record.divergence.is_some() || record.backup.is_empty() {
+            return advanced;
+        }
+        let cut = record.machines.iter().map(|(group, it)| (*group, it.index)).collect();
+        let reader = ArchiveReader::new(self.reader.repository.clone(), record.cluster);
+        match reader.next_backup("", &Indexes::new()).await? {
+            Some(newest) if newest.manifest.id() > record.backup && newest.skips_entries_after(&cut)? => {
+                tracing::warn!(
+                    why = advanced.err().map(|why| why.to_string()),
+                    "the archived log does not lead on"
+                );
+                self.start_over(&reader, &newest).await.map(|()| true)
+            }
+            _ => advanced,
+        }
+    }
+
+    /// Gives up the cut, so that the next step adopts the newest backup of the reader's cluster.
+    async fn start_over(&mut self, reader: &ArchiveReader, newest: &ArchivedBackup) -> Result<(), Error> {
+        let id = newest.manifest.id();
+        if self.purpose == Purpose::HurriedPromotion {
+            return Err(Error::FailedPrecondition(format!("the standby has yet to restore the backup {id}")));
+        }
+        if let Some(known) = &self.unreadable
+            && known.id == id
+            && known.since.now().monotonic_ms < UNREADABLE_MS
+        {
+            return Err(known.why.clone());
+        }
+
+        self.check_version(ClusterVersion(newest.manifest.cluster_version)).await?;
+        if let Err(why) = reader.check_readable(newest).await {
+            self.unreadable = Some(UnreadableBackup { id, why: why.clone(), since: Clock::start() });
+            return Err(why);
+        }
+
+        let cluster = reader.cluster;
+        tracing::warn!(cluster = format!("{cluster:016x}"), backup = id, "the standby starts over");
+        let reset = move |record: &mut StandbyRecord| {
+            record.cluster = cluster;
+            record.backup.clear();
+            record.machines.clear();
+        };
+        self.backups.change_record(StandbyPhase::Following, reset).await?;
+        *self.reader = ArchiveReader::new(reader.repository.clone(), cluster);
+        self.unreached = None;
+        Ok(())
+    }
+
+    /// Moves to a later cut of the followed cluster. Returns whether there was one.
+    async fn advance(&mut self) -> Result<bool, Error> {
+        let (backups, record) = (self.backups, self.record());
         let machines = backups.followed(&record);
         let mut cut: Indexes = record.machines.iter().map(|(group, it)| (*group, it.index)).collect();
         let next = self.reader.next_backup(&record.backup, &cut).await;
@@ -194,9 +389,11 @@ impl<'a> Follower<'a> {
         if !record.backup.is_empty() && machines.len() == cut.len() {
             let coverage = self.reader.coverage(&record.backup).await?;
             if std::mem::replace(&mut self.covered_ms, coverage.until_ms) != coverage.until_ms {
-                self.unchanged = Clock::start();
+                self.covered = Clock::start();
+                self.unchanged = self.covered;
             }
-            let reads_all = is_last || self.unchanged.now().monotonic_ms >= STALLED_MS;
+            let reads_all =
+                self.purpose != Purpose::KeepingUp || self.unchanged.now().monotonic_ms >= STALLED_MS;
             let modules = backups.catalog.load().modules.keys().copied().collect();
             let from = Advance {
                 cut: &cut,
@@ -296,6 +493,7 @@ impl<'a> Follower<'a> {
             }
             machines.insert(saved.group, machine);
         }
+        self.mirror_replicas(manifest, &machines).await?;
         let id = manifest.id();
         let store = move |record: &mut StandbyRecord| {
             (record.backup, record.machines, record.users_hash) = (id, machines, users_hash);
@@ -322,7 +520,11 @@ impl<'a> Follower<'a> {
             let stretch = self.reader.toward(backup, source, machine.index).await?;
             let Some(last) = stretch.entries.last() else { return Ok(false) };
             if let Some(module) = stretch.upgrades()?.into_iter().find(|it| !backups.module_cache.has(*it)) {
-                return Err(backups.halted(group, &format!("no backup has its module {module}")));
+                return Err(Error::NotFound(format!(
+                    "no backup has the module {module}, which the log of {:?} needs: the standby goes on \
+                     after the first cluster's next backup",
+                    backups.name_of(group)
+                )));
             }
             self.check_version(stretch.version).await?;
             backups.append_copies(vec![uncommitted(group, &stretch)]).await?;
@@ -332,6 +534,31 @@ impl<'a> Follower<'a> {
             }
         }
         Ok(true)
+    }
+
+    /// Takes the number of replicas that each machine of a backup is to have.
+    async fn mirror_replicas(
+        &self,
+        backup: &Manifest,
+        machines: &BTreeMap<u64, FollowedMachine>,
+    ) -> Result<(), Error> {
+        for saved in &backup.machines {
+            let record = MachineRecord::decode(saved.record.clone()).map_err(|why| {
+                Error::Damaged(format!(
+                    "the backup {} has no valid record of {:?}: {why}",
+                    backup.id(),
+                    saved.name
+                ))
+            })?;
+            let group = machines[&saved.group].group;
+            let present = self.backups.catalog.load().machine_of(GroupId(group)).map(|it| it.replicas_wanted);
+
+            if present != Some(record.replicas_wanted) {
+                let count = ReplicaCount { group, replicas: record.replicas_wanted, silent: Vec::new() };
+                self.backups.router.change_balance(Requester::NONE, BalanceChange::Replicas(count)).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Takes the rules and the destinations of a backup. Returns the hash of its users.

@@ -9,11 +9,14 @@
 //! - `other_replicas`: lets archivers go on with the log of another replica
 //! - `many_logs`: tells archivers which of many logs have new entries
 //! - `follow`: keeps a standby up to date; `copied_logs`: writes its logs; `promote`: makes it a cluster
+//! - `takeover`: lets a standby fence the first cluster; `fence`: obeys another cluster's fence
+//! - `stored_holds`: keeps the holds on logs through a restart
 //! - `recover`: makes a cluster of one node from a data directory
 
 mod copied_logs;
 mod deletion;
 mod export;
+mod fence;
 mod follow;
 mod import;
 mod last_good;
@@ -25,6 +28,8 @@ mod readiness;
 pub mod recover;
 mod resident_import;
 mod scheduled;
+mod stored_holds;
+mod takeover;
 mod transfers;
 
 use std::collections::HashMap;
@@ -52,6 +57,7 @@ use super::modules::Modules;
 use super::peers::Peers;
 use super::replica::context::NodeContext;
 use super::replica::registry::Registry;
+use super::report::Reports;
 use super::requester::Requester;
 use super::router::Router;
 use super::rpc::{RpcMethod, RpcResult};
@@ -90,6 +96,7 @@ pub(in crate::node) struct Backups {
     leases: Arc<Leases>,
     users: Arc<Users>,
     reconciler: Arc<Reconciler>,
+    reports: Arc<Reports>,
     consistency: Arc<ConsistencyChecker>,
     /// The last hash of the catalog that a majority has confirmed.
     confirmed_catalog: Mutex<Option<StateHash>>,
@@ -113,6 +120,7 @@ impl Backups {
         users: &Arc<Users>,
         reconciler: &Arc<Reconciler>,
         consistency: &Arc<ConsistencyChecker>,
+        reports: &Arc<Reports>,
     ) -> Backups {
         Backups {
             id: base.id,
@@ -130,6 +138,7 @@ impl Backups {
             leases: leases.clone(),
             users: users.clone(),
             reconciler: reconciler.clone(),
+            reports: reports.clone(),
             consistency: consistency.clone(),
             confirmed_catalog: Mutex::default(),
             transfers: Transfers::default(),

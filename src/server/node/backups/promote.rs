@@ -1,24 +1,22 @@
 //! Makes a standby a cluster of its own.
 //!
-//! Each log gets the mark of a restore right after the cut, and its group then elects its only replica. No
-//! state is copied or opened again. An interrupted promotion can be repeated, and cannot be taken back.
+//! It first takes the history over: see `takeover`. Each log then gets the mark of a restore right after the
+//! cut, and its group then elects its only replica. No state is copied or opened again. An interrupted
+//! promotion can be repeated, and cannot be taken back.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::sync::watch;
 
 use super::Backups;
-use super::follow::LOCATION_TIMEOUT;
-use crate::backup::follow::ArchiveReader;
 use crate::backup::{SeenIds, timestamp};
 use crate::entry::GroupLog;
 use crate::error::Error;
 use crate::id::{GroupId, Index, Term};
 use crate::machine::outbox;
 use crate::node::background;
-use crate::node::following::{FollowedMachine, NO_LOCATION, StandbyPhase, StandbyRecord, StandbyReport};
+use crate::node::following::{FollowedMachine, StandbyPhase, StandbyRecord, StandbyReport};
 use crate::node::replica::raft_loop::RaftRequest;
 use crate::node::requester::Requester;
 use crate::raft::{CopiedEntries, Input};
@@ -28,7 +26,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The losses that an operator accepts for a promotion.
 pub struct PromotionRequest {
-    /// Whether the standby may lack commands of the archive.
+    /// Whether the standby may lack commands of the archive, and need not have written the fence.
     pub accept_data_loss: bool,
     /// The machines that are deleted if they cannot be opened.
     pub without_machines: Vec<String>,
@@ -48,32 +46,39 @@ impl Backups {
         self.lifecycle.ready()?;
         let following = &self.context.following;
         let record = || following.record().unwrap_or_default();
-        if record().backup.is_empty() {
-            return Err(Error::FailedPrecondition(match following.record() {
-                Some(_) => {
-                    "the standby has not restored its first backup yet: see `statehouse doctor`".into()
-                }
-                None => "this node is no standby: give the address of one with --endpoints".into(),
-            }));
+        if following.record().is_none() && !following.is_standby() {
+            let why = "this node is no standby: give the address of one with --endpoints";
+            return Err(Error::FailedPrecondition(why.into()));
         }
+        following.check_restored()?;
         // The lock is fair, so its holder cannot take it again before this call.
         let interrupt = async {
             self.promotion_requests.send_replace(());
             self.promotion_requests.subscribe()
         };
-        let (archive, later_requests) = tokio::join!(biased; self.followed_archive.lock(), interrupt);
+        let (mut archive, mut later_requests) = tokio::join!(biased; self.followed_archive.lock(), interrupt);
+
         let mut warnings = Vec::new();
         if record().phase == StandbyPhase::Following {
-            warnings.extend(self.catch_up(archive.as_ref(), request.accept_data_loss, later_requests).await?);
+            let taken = tokio::select! {
+                taken = Box::pin(self.take_history(archive.as_mut(), request)) => taken?,
+                _ = later_requests.changed(), if !request.accept_data_loss => {
+                    return Err(Error::FailedPrecondition("a later `cluster promote` has taken over".into()));
+                }
+            };
+            let owes_fence = !taken.is_fenced;
+            let begin = move |record: &mut StandbyRecord| {
+                record.phase = StandbyPhase::Promoting;
+                record.owes_fence = owes_fence;
+            };
+            self.change_record(StandbyPhase::Following, begin).await?;
+            warnings = taken.warnings;
         }
-        if record().phase != StandbyPhase::Promoted {
-            self.leave_out(&record(), request).await?;
-        }
-        if record().phase == StandbyPhase::Following {
-            self.change_record(StandbyPhase::Following, |record| record.phase = StandbyPhase::Promoting)
-                .await?;
-        }
+
         if record().phase == StandbyPhase::Promoting {
+            for group in self.left_out(&record(), request).await? {
+                self.machines.remove(Requester::NONE, group).await?;
+            }
             warnings.extend(self.fork_all(&record()).await?);
             self.change_record(StandbyPhase::Promoting, |record| record.phase = StandbyPhase::Promoted)
                 .await?;
@@ -89,39 +94,13 @@ impl Backups {
         Ok(Promotion { report, paused_outboxes: paused.await??, warnings })
     }
 
-    /// Applies the rest of the archive. If that fails and the loss is accepted, returns a warning.
-    async fn catch_up(
-        self: &Arc<Self>,
-        archive: Option<&ArchiveReader>,
-        accepts_loss: bool,
-        mut later_requests: watch::Receiver<()>,
-    ) -> Result<Option<String>, Error> {
-        let rest = async {
-            let archive = archive.ok_or_else(|| NO_LOCATION.to_owned())?;
-            Box::pin(self.apply_rest(archive)).await.map_err(|why| why.to_string())
-        };
-        let applied = tokio::select! {
-            applied = rest => applied,
-            () = tokio::time::sleep(LOCATION_TIMEOUT), if accepts_loss => {
-                Err(format!("the standby has not applied the rest within {LOCATION_TIMEOUT:?}"))
-            }
-            _ = later_requests.changed(), if !accepts_loss => {
-                return Err(Error::FailedPrecondition("a later `cluster promote` has taken over".into()));
-            }
-        };
-        match applied {
-            Ok(()) => Ok(None),
-            Err(why) if accepts_loss => Ok(Some(format!("the archive may have later commands: {why}"))),
-            Err(why) => Err(Error::FailedPrecondition(format!(
-                "the node is still a standby, because it may lack commands of the archive: {why}. To promote \
-                 it at its last cut, add --accept-data-loss"
-            ))),
-        }
-    }
-
-    /// Deletes the machines that the operator has named. Fails first if another cannot get the mark of the
+    /// The machines that the operator has named for deletion. Fails if another cannot get the mark of the
     /// fork, without which it would apply entries beyond the cut.
-    async fn leave_out(&self, record: &StandbyRecord, request: &PromotionRequest) -> Result<(), Error> {
+    pub(super) async fn left_out(
+        &self,
+        record: &StandbyRecord,
+        request: &PromotionRequest,
+    ) -> Result<Vec<GroupId>, Error> {
         let groups = Vec::from_iter(self.followed(record).into_values().map(|it| GroupId(it.group)));
         let is_named = |group: GroupId| request.without_machines.contains(&self.name_of(group));
         let opened = join_all(groups.iter().filter(|it| !is_named(**it)).map(|group| self.wait_open(*group)));
@@ -148,10 +127,7 @@ impl Backups {
                 closed.join(" ")
             )));
         }
-        for group in left_out {
-            self.machines.remove(Requester::NONE, group).await?;
-        }
-        Ok(())
+        Ok(left_out)
     }
 
     /// Marks the fork in all logs, durably. Returns a warning if a machine cannot apply its log.

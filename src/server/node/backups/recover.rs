@@ -2,7 +2,7 @@
 //!
 //! Every entry in the node's log counts as committed, because the lost leader may have acknowledged it.
 //!
-//! Promises: the directory gets a new cluster id before its data changes, so the old and the new history
+//! Promises: the directory has a new cluster id before the node can start, so the old and the new cluster
 //! never meet; after a crash the node refuses to start until the recovery is repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,8 @@ use std::path::Path;
 use prost::Message;
 
 use super::{append_gap, batch_of, take_over, with_accounts};
-use crate::catalog::{Catalog, Change, FOUNDER, MachineRecord, Survivor};
+use crate::backup::FenceChange;
+use crate::catalog::{Catalog, Change, FOUNDER, MachineRecord, Succession, Survivor};
 use crate::construct;
 use crate::entry::{Entry, EntryKind, GroupLog, LogWrite, Membership};
 use crate::error::{Error, Fault};
@@ -49,6 +50,8 @@ pub struct Recovery {
     survivor: Survivor,
     kv_modules: KvModules,
     version: ClusterVersion,
+    /// The history that the new cluster continues.
+    history: u64,
     found: StartupState,
     log: LogDb,
     state: StateDb,
@@ -124,6 +127,7 @@ impl Recovery {
         groups.sort_unstable();
         let lost_modules = lost_modules.into_values().map(|module| module.digest).collect();
         let others = catalog.nodes.values().filter(|other| other.node() != node);
+        let cluster = directory.identity().map(|identity| identity.cluster).unwrap_or_default();
         Ok(Recovery {
             node: own.name.clone(),
             removed_nodes: others.map(|other| other.name.clone()).collect(),
@@ -132,6 +136,7 @@ impl Recovery {
             survivor: Survivor { node: node.0, groups, lost_modules },
             kv_modules: kv_modules(&catalog),
             version: catalog.version(),
+            history: catalog.succession.history.unwrap_or(cluster),
             found,
             log,
             state,
@@ -195,8 +200,9 @@ impl Recovery {
     pub fn recover(mut self) -> Result<(), Error> {
         self.directory.mark_unfinished(UNFINISHED_RECOVERY)?;
         SetAside::of(&self.directory.state()).keep()?;
-        self.directory.begin_new_cluster(time::seed(), FOUNDER.0)?;
+        // The catalog takes its history from the former id, which a repeated recovery would no longer find.
         let mut writes = vec![self.stage_catalog()?];
+        self.directory.begin_new_cluster(time::seed(), FOUNDER.0)?;
         let fork = Batch::compacting_fork(Clock::start().now().wall_ms, self.kv_modules);
         let fork = with_accounts(fork, self.version);
         for SurvivingMachine { group, replica, .. } in self.machines {
@@ -218,7 +224,11 @@ impl Recovery {
         let (last, term) = log.entries.last().map_or(log.start, |entry| (entry.index, entry.term));
         // After an interrupted recovery, the state can be ahead of the log.
         let index = last.max(applied_state.index).next();
-        let batch = Batch::of_commands(0, [Change::Recover(self.survivor.clone()).command()]);
+        let mut commands = vec![Change::Recover(self.survivor.clone()).command()];
+        if self.version >= ClusterVersion::FENCES {
+            commands.push(Succession::command(FenceChange::History(self.history)));
+        }
+        let batch = Batch::of_commands(0, commands);
         log.entries.push(Entry { index, term, kind: EntryKind::Batch, data: batch.encode_to_vec().into() });
         let (applied_state, rows) = replay(&applied_state, &*self.state.view(group), &log.entries)?;
         if Catalog::load(&*rows)?.nodes.len() != 1 {

@@ -1,36 +1,51 @@
 //! The methods of [`Node`] for backups and restores.
 
-use std::time::Duration;
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
 use super::Node;
-use crate::backup::{BackupEndpoint, ExportStep, ImportStep, Repository, Schedule, ScheduleEvent};
+use crate::backup::{
+    BackupEndpoint, ExportStep, FenceChange, ImportStep, Repository, Schedule, ScheduleEvent,
+};
 use crate::error::Error;
 use crate::machine::outbox::Accounts;
-use crate::messages::backup::StepResponse;
+use crate::messages::backup::{FenceStatus, StepResponse};
 use crate::node::backups::{Promotion, PromotionRequest, ReadinessWatch};
 use crate::node::following::{StandbyPhase, StandbyReport};
-
-/// How often the schedule of a standby looks whether it was promoted.
-const PROMOTION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Backups and restores.
 impl Node {
     /// Takes backups until the node stops. Failures show in the log, the metrics and the health checks. A
-    /// standby begins when it is promoted.
+    /// standby begins when it is promoted. With an archived log, the node obeys a fence in that location.
     pub fn schedule_backups(&self, repository: Repository, schedule: Schedule) {
+        let repository = Arc::new(repository);
+        if schedule.archives_cluster() {
+            self.watch_fence(repository.clone());
+        }
+        self.run_schedule(repository, schedule);
+    }
+
+    /// Obeys a fence in the location of the cluster's archive, until the node stops.
+    pub(super) fn watch_fence(&self, repository: Arc<Repository>) {
+        let node = self.clone();
+        let lifecycle = &self.parts.base.lifecycle;
+        let task = lifecycle.spawn(async move { node.parts.backups.watch_fence(&node, repository).await });
+        lifecycle.tasks.lock().push(task);
+    }
+
+    /// Like [`schedule_backups`](Self::schedule_backups), for a node that was started with its archive, and
+    /// so watches the fence already.
+    #[doc(hidden)]
+    pub fn run_schedule(&self, repository: Arc<Repository>, schedule: Schedule) {
         tracing::info!(location = repository.location(), "backups are scheduled");
         self.parts.base.context.metrics.health.backup_interval.set(schedule.every.as_secs() as i64);
         let (node, mut stopping) = (self.clone(), self.parts.base.lifecycle.stopping.subscribe());
         let task = self.parts.base.lifecycle.spawn_to_end(async move {
-            while node.is_standby() {
-                if tokio::time::timeout(PROMOTION_INTERVAL, stopping.wait_for(|stopping| *stopping))
-                    .await
-                    .is_ok()
-                {
-                    return;
-                }
+            tokio::select! {
+                biased;
+                () = node.parts.backups.await_promotion(&node, &repository, &schedule) => {}
+                _ = stopping.wait_for(|stopping| *stopping) => return,
             }
             let stop = async move { drop(stopping.wait_for(|stopping| *stopping).await) };
             let readiness = ReadinessWatch::new(&node.parts.backups, &repository);
@@ -40,7 +55,7 @@ impl Node {
             };
 
             let stopped = tokio::select! {
-                stopped = schedule.run_until(&node, &repository, node.id().0, &report, stop) => stopped,
+                stopped = schedule.work_until(&node, &repository, node.id().0, &report, stop) => stopped,
                 never = Box::pin(readiness.run()) => match never {},
             };
             if let Err(why) = stopped {
@@ -75,6 +90,24 @@ impl Node {
             .is_some_and(|record| record.phase != StandbyPhase::Following)
     }
 
+    /// Whether this node was promoted, and has yet to write the fence for the cluster that it has followed.
+    #[doc(hidden)]
+    pub fn owes_fence(&self) -> bool {
+        self.parts.base.context.following.record().is_some_and(|record| record.owes_fence)
+    }
+
+    /// Fails on a standby that has yet to restore a backup.
+    #[doc(hidden)]
+    pub fn check_restored(&self) -> Result<(), Error> {
+        self.parts.base.context.following.check_restored()
+    }
+
+    /// Also fails if the cluster is fenced.
+    pub(crate) fn check_has_history(&self) -> Result<(), Error> {
+        self.check_restored()?;
+        self.parts.base.catalog.check_unfenced()
+    }
+
     /// Makes a node that is about to [`follow`](Self::follow) refuse changes.
     pub(crate) fn expect_following(&self) {
         self.parts.base.context.following.expect_record();
@@ -85,9 +118,10 @@ impl Node {
         self.parts.base.context.following.is_standby()
     }
 
-    /// Fails on a standby.
+    /// Fails on a standby, and if the cluster is fenced.
     pub(crate) fn check_changeable(&self) -> Result<(), Error> {
-        self.parts.base.context.following.check_changeable()
+        self.parts.base.context.following.check_changeable()?;
+        self.parts.base.catalog.check_unfenced()
     }
 
     /// `None` if the node has never been a standby.
@@ -144,5 +178,13 @@ impl BackupEndpoint for Node {
 
     async fn read_accounts(&self, machines: Vec<String>) -> Result<(Vec<Accounts>, Vec<String>), Error> {
         self.accounts_with(machines).await
+    }
+
+    async fn describe_fence(&self, confirm: bool) -> Result<FenceStatus, Error> {
+        self.parts.backups.describe_fence(confirm).await
+    }
+
+    async fn change_fence(&self, change: FenceChange) -> Result<FenceStatus, Error> {
+        self.parts.backups.change_fence(&self.requester, change).await
     }
 }

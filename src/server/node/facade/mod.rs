@@ -44,6 +44,7 @@ use super::parts::NodeParts;
 use super::peers::addresses::LocatedNodes;
 use super::requester::Requester;
 use super::startup::{self, StartedNode};
+use crate::backup::Repository;
 use crate::catalog::{CATALOG_MODULE, Catalog, MachineRecord};
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, NodeId};
@@ -126,7 +127,7 @@ impl Node {
     #[inline(never)]
     pub fn open_for_restore(config: NodeConfig) -> BoxFuture<'static, Result<Node, Error>> {
         let start = StartOptions { unfinished: Some(UNFINISHED_RESTORE), ..StartOptions::default() };
-        let begun = Node::join_and_open(config, start, Box::pin(std::future::pending()));
+        let begun = Node::join_and_open(config, start, None, Box::pin(std::future::pending()));
         Box::pin(async move { begun.await?.opened_or_shut_down().await })
     }
 
@@ -146,25 +147,27 @@ impl Node {
     /// # Errors
     /// See [`open`](Node::open).
     pub async fn begin(config: NodeConfig) -> Result<Node, Error> {
-        Node::begin_unless(config, StartOptions::default(), Box::pin(std::future::pending())).await
+        Node::begin_unless(config, StartOptions::default(), None, Box::pin(std::future::pending())).await
     }
 
     /// Like [`begin`](Node::begin), but stops waiting for the cluster to admit the node when `cancelled`
-    /// completes.
+    /// completes. The node obeys a fence in the location of its `archive` before it opens any machine.
     ///
     /// Boxed, because the crate that awaits an `async fn` compiles it, with all the tasks that it spawns.
     #[inline(never)]
     pub(crate) fn begin_unless(
         config: NodeConfig,
         start: StartOptions,
+        archive: Option<Arc<Repository>>,
         cancelled: BoxFuture<'_, ()>,
     ) -> BoxFuture<'_, Result<Node, Error>> {
-        Box::pin(Node::join_and_open(config, start, cancelled))
+        Box::pin(Node::join_and_open(config, start, archive, cancelled))
     }
 
     async fn join_and_open(
         mut config: NodeConfig,
         start: StartOptions,
+        archive: Option<Arc<Repository>>,
         cancelled: BoxFuture<'_, ()>,
     ) -> Result<Node, Error> {
         let StartOptions { version_hold, is_insecure, unfinished } = start;
@@ -197,7 +200,7 @@ impl Node {
         lifecycle.tasks.lock().extend([running, probing]);
         let taking_up = node.clone();
         *node.parts.startup_task.lock() =
-            Some(tokio::spawn(async move { taking_up.start_serving(join, version_hold).await }));
+            Some(tokio::spawn(async move { taking_up.start_serving(join, version_hold, archive).await }));
         Ok(node)
     }
 
@@ -360,7 +363,12 @@ impl Node {
     }
 
     /// Updates the catalog, opens its machines, and finishes interrupted creations.
-    async fn start_serving(&self, join: Option<Join>, version_hold: Duration) -> Result<(), Error> {
+    async fn start_serving(
+        &self,
+        join: Option<Join>,
+        version_hold: Duration,
+        archive: Option<Arc<Repository>>,
+    ) -> Result<(), Error> {
         let NodeParts { base, router, machines, membership, .. } = &*self.parts;
         let Base { context, catalog, lifecycle, peers, .. } = base;
         let caught_up = async {
@@ -383,6 +391,10 @@ impl Node {
         membership.prepare_version().await?;
         membership.register().await?;
         self.parts.balancer.register_zone().await;
+        if let Some(archive) = archive {
+            self.parts.backups.look_for_fence(self, &archive).await;
+            self.watch_fence(archive);
+        }
         self.spawn_tasks(version_hold);
         let mut ready = lifecycle.ready.subscribe();
         let mut failure = context.failure.subscribe();
@@ -408,6 +420,7 @@ impl Node {
             lifecycle.spawn(parts.backups.clone().discard_interrupted_restores()),
             lifecycle.spawn_to_end(parts.reconciler.clone().run()),
             lifecycle.spawn(parts.backups.transfers.clone().expire()),
+            lifecycle.spawn(parts.backups.clone().keep_storing_holds()),
             lifecycle.spawn(parts.tables.snapshots.clone().expire()),
             lifecycle.spawn(parts.issuers.clone().keep_keys()),
             lifecycle.spawn(parts.bindings.clone().keep_schedules()),

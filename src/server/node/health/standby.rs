@@ -1,18 +1,33 @@
-//! Reports a standby that does not keep up.
+//! Reports a standby that does not keep up or could not take over, and a cluster that is fenced.
 
-use super::Health;
+use super::{Health, Problem};
 use crate::messages::HealthCheck;
 use crate::messages::backup_steps::timestamp;
+use crate::node::following::LocationUse;
 
 /// A greater lag causes a warning.
 const LAG_MS_MAX: u64 = 60_000;
 
 impl Health {
+    pub(super) fn fence_problem(&self) -> Option<Problem> {
+        if let Err(why) = self.catalog.check_unfenced() {
+            return Some(Problem::Failure(why.to_string()));
+        }
+        self.context.following.location_problem(LocationUse::Watching).map(Problem::Warning)
+    }
+
     pub fn standby_problems(&self) -> Vec<HealthCheck> {
+        let uses = [LocationUse::Fencing, LocationUse::Backups].into_iter();
+        let problems = uses.filter_map(|it| self.context.following.location_problem(it));
+        let checks = problems.map(|problem| HealthCheck { name: "standby".into(), problem, fails: true });
+        self.following_problem().into_iter().chain(checks).collect()
+    }
+
+    fn following_problem(&self) -> Option<HealthCheck> {
         let following = &self.context.following;
         let report =
             following.report(self.context.cluster_clock.wall_ms()).filter(|_| following.is_standby());
-        let Some(report) = report else { return Vec::new() };
+        let report = report?;
         let (location, until) = (&report.record.location, report.complete_ms.map(timestamp));
         let (problem, fails) = match (&report.problem, until) {
             (Some(why), _) => (format!("the standby stays at its last cut, because {why}"), true),
@@ -26,8 +41,8 @@ impl Health {
                 );
                 (problem, false)
             }
-            (None, Some(_)) => return Vec::new(),
+            (None, Some(_)) => return None,
         };
-        vec![HealthCheck { name: "standby".into(), problem, fails }]
+        Some(HealthCheck { name: "standby".into(), problem, fails })
     }
 }

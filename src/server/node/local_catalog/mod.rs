@@ -2,8 +2,10 @@
 //!
 //! # Layout
 //! - `uncommitted`: finds the addresses of nodes in entries that are not committed yet
+//! - `fence`: decides whether this node obeys a fence
 //! - `issuers`: looks up issuers, with that of the login for development
 
+mod fence;
 mod issuers;
 pub(in crate::node) mod uncommitted;
 
@@ -11,7 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::{ArcSwap, Guard};
+use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -30,6 +32,7 @@ use crate::machine::environment;
 use crate::machine::quota::Quota;
 use crate::machine::stored::Stored;
 use crate::machine::view::{MemoryView, View};
+use crate::messages::backup::Fence;
 use crate::raft::Input;
 use crate::storage::directory::{Contact, Directory, FormatUpgrade};
 
@@ -49,6 +52,8 @@ pub(in crate::node) struct LocalCatalog {
     rules_changes: Arc<watch::Sender<u64>>,
     /// The login for development, which only this node's memory has. It is off while it has no keys.
     development: ArcSwap<Issuer>,
+    /// The fence that this node has last found in its location for backups.
+    sighted_fence: ArcSwapOption<Fence>,
     /// This node's replica of the catalog's group.
     pub replica: Arc<Replica>,
 }
@@ -206,6 +211,7 @@ pub(in crate::node) fn open(
             changed_groups,
             rules_changes,
             development,
+            sighted_fence: ArcSwapOption::empty(),
             replica,
         },
         foreseen,

@@ -6,7 +6,7 @@ use crate::id::ClusterVersion;
 use crate::messages::ClusterUpgrade;
 
 /// The main features of each cluster version that a release has had.
-const FEATURES: [(ClusterVersion, &str); 5] = [
+const FEATURES: [(ClusterVersion, &str); 6] = [
     (ClusterVersion::BACKUPS, "users, limits and backups"),
     (ClusterVersion::MESSAGES, "timers, messages, webhooks, idempotency keys, rollbacks and balancing"),
     (ClusterVersion::END_USERS, "end users, indexes and consistent cuts"),
@@ -16,6 +16,7 @@ const FEATURES: [(ClusterVersion, &str); 5] = [
         "a separate instance for each end user, access functions, encrypted backups, preferred zones, \
          routes, programs, corrected modules, aging by elapsed time and salvages in little space",
     ),
+    (ClusterVersion::FENCES, "fences that bind all nodes"),
 ];
 
 impl Peers {

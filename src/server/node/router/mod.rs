@@ -278,6 +278,7 @@ impl Router {
         group: GroupId,
         operation: &Operation,
     ) -> Result<OutcomeWithReason, Error> {
+        self.check_fence(group, operation)?;
         self.check_ban_of(operation)?;
         self.check_disks_of(group, operation)?;
         let frozen = self.freeze_strangers(group, operation)?;
@@ -300,11 +301,23 @@ impl Router {
             None => reply,
         };
         match reply.await {
+            // The successor is sure to have only the commands that were acknowledged before the fence.
+            Ok(Ok(_)) if let Err(why) = self.check_fence(group, operation) => Err(Error::Unknown(format!(
+                "the command may be missing from the history that goes on: {why}"
+            ))),
             Ok(answer) => answer.and_then(|OutcomeWithReason { applied, reason }| {
                 Ok(OutcomeWithReason { applied: self.as_answered(group, operation, applied)?, reason })
             }),
             Err(_) => Err(Error::Unknown(self.stopped("it is unknown whether the command was applied"))),
         }
+    }
+
+    /// Fails if the cluster is fenced, and the operation may change a machine.
+    fn check_fence(&self, group: GroupId, operation: &Operation) -> Result<(), Error> {
+        if group == GroupId::CATALOG || matches!(operation.act, Some(Act::Beacon(_))) {
+            return Ok(());
+        }
+        self.catalog.check_unfenced()
     }
 
     /// Sends a copy of an operation to the raft loop, within the machine's rate. Inside an async function,

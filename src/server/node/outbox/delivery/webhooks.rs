@@ -95,10 +95,13 @@ impl Deliveries {
         destination: &Destination,
         entry: &Entry,
     ) -> Result<Option<Step>, Error> {
+        self.catalog.check_unfenced()?;
         let token = match &destination.oauth {
             Some(oauth) => gate.tokens.get(clients.of(&oauth.token_url), oauth).await.map(Some),
             None => Ok(None),
         };
+        // The wait for a token may have been long.
+        self.catalog.check_unfenced()?;
         let mut claim = 0;
         let mut is_in_doubt = may_have_arrived(sender, entry);
         let attempt = match &token {
