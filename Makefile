@@ -22,7 +22,7 @@ $(error ARCH=$(ARCH) works only with `make build` and `make package`)
 endif
 PACKAGED := $(CARGO_TARGET_DIR)/$(if $(CROSS),aarch64-unknown-linux-gnu/release,dist)/statehouse
 # The commits of the releases, each with a folder in tests/released.
-RELEASES := fc179f2 0bf8cdc dc1bfd4 f40e177 de3eb26
+RELEASES := fc179f2 0bf8cdc dc1bfd4 f40e177 de3eb26 4ce0faf
 LAST_RELEASE := $(lastword $(RELEASES))
 # The last release that adopted a resident machine's snapshots without restoring them.
 UNPROVEN_RELEASE := de3eb26

@@ -31,3 +31,9 @@ mod release_0_5_0 {
 
     include!("released/de3eb26/library.txt");
 }
+
+mod release_0_6_0 {
+    use super::*;
+
+    include!("released/4ce0faf/library.txt");
+}

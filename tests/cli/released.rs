@@ -3,6 +3,8 @@
 
 mod deployed;
 pub mod hold;
+mod program;
+mod routed;
 mod tables;
 
 use std::fs::File;
@@ -41,6 +43,15 @@ fn releases() -> Vec<PathBuf> {
 pub fn later_releases() -> Vec<PathBuf> {
     let releases: Vec<PathBuf> = releases().into_iter().filter(|path| !path.ends_with("fc179f2")).collect();
     assert!(!releases.is_empty(), "no release has backups");
+    releases
+}
+
+/// The folder of each release that has programs, routes, encrypted backups and standbys.
+fn releases_from_0_6_0() -> Vec<PathBuf> {
+    let earlier = ["0bf8cdc", "dc1bfd4", "f40e177", "de3eb26"];
+    let mut releases = later_releases();
+    releases.retain(|release| !earlier.iter().any(|name| release.ends_with(name)));
+    assert!(!releases.is_empty(), "no release from 0.6.0 on has data");
     releases
 }
 

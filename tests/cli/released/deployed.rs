@@ -10,6 +10,7 @@ use aws_lc_rs::hmac;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use super::hold::data_of_version_10;
 use super::{extract, later_releases};
 use crate::delivery::receiver::{respond_once, response};
 use crate::harness::process::{Done, Node, assert_has, program, run_with, serve_command};
@@ -208,7 +209,7 @@ fn a_backup_restores_an_application() {
 
 #[test]
 fn a_standby_takes_over_an_application() {
-    let folder = folders().pop().unwrap();
+    let folder = data_of_version_10("deployed");
     let (_billing, wait) = (listen_as_billing(), Wait::up_to(Duration::from_secs(300)).every_ms(200));
     let first = Deployed::serve(folder.path(), "data", None, &["--backup=archive", "--archive-log"]);
     wait.until("the log is archived", || {

@@ -1,5 +1,5 @@
-//! The hold on the cluster's version after an upgrade from release 0.5.0. `tests/released/upgrade` also takes
-//! the way back, for which it needs that release's program.
+//! The hold on the cluster's version after an upgrade from release 0.5.0 or 0.6.0. `tests/released/upgrade`
+//! also takes the way back, for which it needs the release's program.
 
 use std::path::Path;
 
@@ -14,6 +14,10 @@ const THREE_DAYS_MS: u64 = 3 * 86_400_000;
 
 pub fn data_of_version_10(name: &str) -> TempDir {
     extract(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/de3eb26"), name)
+}
+
+fn data_of_version_11(name: &str) -> TempDir {
+    extract(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/4ce0faf"), name)
 }
 
 fn status(node: &Node) -> Value {
@@ -54,6 +58,21 @@ fn the_version_is_held_until_the_upgrade_is_finalized() {
     assert!(!node.run(["doctor"]).ok().contains("finalize"));
     share().ok();
     assert_has(node.run(["cluster", "finalize"]).ok(), &["has version 12"]);
+}
+
+#[test]
+fn the_hold_of_an_earlier_upgrade_does_not_shorten_the_next_one() {
+    let data = data_of_version_11("stopped");
+    // Release 0.6.0 leaves this count behind when its own hold ends.
+    write_held_ms(data.path(), THREE_DAYS_MS);
+    let node = Node::serve(data.path(), &[]);
+    assert!((THREE_DAYS_MS - 600_000..=THREE_DAYS_MS).contains(&left_ms(&node)));
+    assert_has(node.run(["status"]).ok(), &["version 11, held until 2"]);
+    node.run(["machine", "share-instances", "notes", "on"]).ok();
+    assert_eq!(format_of(data.path()), 9);
+
+    assert_has(node.run(["cluster", "finalize"]).ok(), &["from 11 to 12"]);
+    assert_eq!(format_of(data.path()), 10);
 }
 
 #[test]

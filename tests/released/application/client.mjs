@@ -1,5 +1,6 @@
 // `client.mjs HTTP_URL ROUND PUBLIC_URL` offers two lots, and follows them with live queries. Then it tries the access
-// check, the site, the hooks of both environments, the schedule and a request. Rounds count from 0.
+// check, the access function, the route, the site, the hooks of both environments, the schedule and a request.
+// Rounds count from 0.
 
 import assert from "node:assert/strict";
 import { createHmac } from "node:crypto";
@@ -40,6 +41,17 @@ await assert.rejects(visitor.myLots(), { reason: "UNAUTHENTICATED" });
 
 assert.equal(await ann.price({ code: "c1" }), 99);
 await assert.rejects(bob.price({ code: "c1" }), { data: { tag: "foreign", value: "c1" } });
+
+assert.equal((await ann.codes())[0], "c1 for a seller");
+await assert.rejects(bob.codes(), /access denied/);
+
+function getPrice(user) {
+  const headers = { authorization: `Bearer ${readFileSync(`${user}.jwt`, "utf8")}` };
+  return fetch(`${publicUrl}/api/lots/c1/price`, { headers, signal });
+}
+
+assert.equal(await (await getPrice("ann")).json(), 99);
+assert.equal((await getPrice("bob")).status, 403);
 
 assert.equal(await (await fetch(publicUrl, { signal })).text(), readFileSync("web/index.html", "utf8"));
 

@@ -63,3 +63,12 @@ export const price = query(
     return [...lots.values()].find((lot) => lot.code === code)?.price ?? 0;
   },
 );
+
+// Only sellers see all codes, and they share a run.
+export const codes = query(
+  {
+    returns: t.list(t.string),
+    access: (_, { user }) => ([...lots.values()].some((lot) => lot.seller === user) ? "seller" : undefined),
+  },
+  (_, { access }) => [...lots.values()].map((lot) => `${lot.code} for a ${access}`),
+);
