@@ -245,7 +245,10 @@ impl Cluster {
         if !others.is_empty() {
             command.args(["--join", &others.join(",")]);
         } else if !member.data.exists() {
-            crate::harness::process::found(&member.data);
+            // The former release could not open a directory that this build has founded.
+            if self.release.is_none() {
+                crate::harness::process::found(&member.data);
+            }
             command.args(["--bootstrap", "--no-machine"]);
         }
     }
