@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use clap::Args;
@@ -243,6 +243,16 @@ impl Serve {
         let contents = DirectoryContents::of(data_dir)?;
         self.check_directory(file, data_dir, contents)?;
 
+        // A member must start although the token with which it has joined is gone.
+        let mut global = global.clone();
+        if contents.has_node
+            && !file.join.is_empty()
+            && let Err(why) = global.token_authority()
+        {
+            tracing::warn!(why = format!("{why:#}"), "the node starts without its token for --join");
+            global = Global { token: None, token_file: None, read_token: OnceLock::new(), ..global };
+        }
+
         let exposure = Exposure {
             file,
             listen,
@@ -251,12 +261,12 @@ impl Serve {
             is_insecure: access.insecure,
             is_new_standby: self.standby.is_wanted() && !contents.has_node,
         };
-        let protection = exposure.protect(global).await?;
+        let protection = exposure.protect(&global).await?;
         listen.tls = tls::for_clients(&protection.tls)?;
 
         // The members' ports for clients have the same kind of certificate as this node's.
         let trusted = if file.tls.cert.is_some() { &file.tls } else { &protection.tls };
-        let joining = |addresses: &[String]| tls::joining_client(addresses, trusted, global);
+        let joining = |addresses: &[String]| tls::joining_client(addresses, trusted, &global);
         let node = NodeConfig {
             bootstrap: contents.is_founding || self.standby.is_wanted(),
             peer_tls: tls::for_peers(&protection.tls)?,

@@ -23,5 +23,8 @@ until has_cluster || can_join; do sleep 1; done
 # The variable names the node's own token, which is for `kubectl exec`.
 unset STATEHOUSE_TOKEN_FILE
 [ ! -e "$DATA_DIR/founding" ] || exec "$@"
-[ ! -s $token ] || set -- "$@" --token-file=$token
+if [ -s $token ]; then
+    unset STATEHOUSE_TOKEN
+    set -- "$@" --token-file=$token
+fi
 exec "$@" ${addresses:+"--join=$addresses"}

@@ -337,7 +337,8 @@ impl Server {
     }
 
     /// Opens the node to everybody who reaches it: it may listen beyond loopback without TLS, and serves
-    /// other computers while its cluster has no users. A node with a certificate also talks to nodes without
+    /// other computers while its cluster has no users. A node with a certificate of its cluster's own
+    /// authority also talks to nodes without
     /// one.
     #[must_use]
     pub fn insecure(self) -> Server {

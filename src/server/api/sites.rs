@@ -19,7 +19,7 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::request::Parts;
 use tonic::codegen::http::uri::Authority;
-use tonic::codegen::http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
+use tonic::codegen::http::{HeaderValue, Request, Response, StatusCode, Version, header};
 
 use super::ServiceContext;
 use super::local_clients::{Protocol, check_client, is_local_host};
@@ -31,6 +31,8 @@ use crate::proto::status;
 pub const ANY: &str = "*";
 /// Maximum length of a host name in DNS.
 const HOST_BYTES_MAX: usize = 253;
+/// How the paths of health checks begin. They show no data, and load balancers send them from anywhere.
+const PROBE_PATHS: [&str; 5] = ["/grpc.health.", "/health", "/livez", "/readyz", "/version"];
 /// Schemes that no page has as its origin.
 const PAGELESS_SCHEMES: [&str; 4] = ["file", "ftp", "ws", "wss"];
 
@@ -180,8 +182,8 @@ impl<S> SiteGuard<S> {
     /// Checks a request. A refusal is written to the audit log.
     fn check(&self, request: &Parts, protocol: Protocol) -> Result<(), Error> {
         let client = request.extensions.get::<ClientInfo>();
-        // The gateway has only its probes for GET.
-        let is_probe = request.method == Method::GET || request.uri.path().starts_with("/grpc.health.");
+        // By the path alone, because gRPC's services answer whatever the method is.
+        let is_probe = PROBE_PATHS.iter().any(|start| request.uri.path().starts_with(start));
         let checked = match request.headers.get(header::ORIGIN) {
             Some(origin) if protocol == Protocol::Http && !self.sites.allows_origin(origin) => {
                 Err(Error::Denied(format!(

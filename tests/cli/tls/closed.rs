@@ -107,14 +107,15 @@ fn one_token_connects_a_client_and_lets_a_node_join() {
     assert_eq!(b.run(["kv", "get", "colour", "--token-file", text(&file)]).ok(), "green");
     assert!(!run_as(&b, &token, "doctor").text().contains("peer port"));
 
-    // The files follow a revocation, and a member starts with the token that has ended.
+    // The files follow a revocation, and a member starts with a token that has ended, or is gone.
     run_as(&a, &token, "token revoke root").ok();
     run_as(&b, &token, "kv get colour").failed(1, &["revoked"]);
     WAIT.until("the file has a new token", || {
         b.run(["auth", "status", "--token-file", text(&file)]).code == 0
     });
     b.stop();
-    let b = Node::start(&mut joining(&token));
+    Node::start(&mut joining(&token)).stop();
+    let b = start(root.path(), "b", &["--join", &a.client, "--token-file", "/deleted/token"]);
     assert_eq!(b.run(["kv", "get", "colour", "--token-file", text(&file)]).ok(), "green");
 }
 
@@ -213,4 +214,32 @@ fn an_open_node_keeps_the_key_of_its_authority() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let refusal = runtime.block_on(async { Client::secure([&a.client], ca).unwrap().authority().await });
     assert_has(&refusal.unwrap_err().to_string(), &["no authority to pass on"]);
+}
+
+#[test]
+fn an_insecure_node_still_demands_the_certificates_of_its_operator_from_nodes() {
+    let root = directory();
+    let authority = crate::authorities::Authority::new(root.path(), "nodes");
+    let (cert, key) = authority.issue("node", &["127.0.0.1"]);
+    let own = ["--peer-cert", text(&cert), "--peer-key", text(&key), "--peer-ca", text(&authority.file)];
+    let a = Node::serve(&root.path().join("a"), &[&own[..], &["--insecure"]].concat());
+    run_with(&mut serve(root.path(), "b", &["--join", &a.client]), b"").failed(1, &["TLS for nodes"]);
+}
+
+#[test]
+fn without_users_no_method_takes_a_grpc_call_past_the_check_of_its_client() {
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
+    let empty_message = format!("@{}", write_file(node.directory(), "message", [0; 5]));
+    let status = |address: &str, method: &str, path: &str| {
+        let options = ["--http2-prior-knowledge", "-i", "-X", method, "--data-binary", &empty_message];
+        let headers = ["-H", "content-type: application/grpc", "-H", "x-forwarded-for: 192.0.2.7"];
+        let done = curl(&[&options[..], &headers, &[&format!("http://{address}/{path}")]].concat());
+        String::from_utf8_lossy(&done.stdout).into_owned()
+    };
+
+    for method in ["POST", "GET"] {
+        assert_has(&status(&node.client, method, "statehouse.v1.Members/List"), &["grpc-status: 7"]);
+        assert_has(&status(&node.etcd[0], method, "etcdserverpb.Cluster/MemberList"), &["grpc-status: 7"]);
+    }
+    assert_has(&status(&node.client, "POST", "grpc.health.v1.Health/Check"), &["grpc-status: 0"]);
 }

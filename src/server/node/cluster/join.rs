@@ -76,6 +76,11 @@ pub async fn enter(
                 life: age.life,
                 ..NetConfig::new(identity.cluster, NodeId(identity.node), &peer.listen)
             };
+            // Certificates of the operator's own stay mandatory, so that an open port for clients does not
+            // open a peer port that was closed.
+            let own_directory = config.data_dir.join("tls");
+            let mut authorities = config.peer_tls.iter().flat_map(|files| &files.authorities);
+            let is_insecure = is_insecure && authorities.all(|path| path.starts_with(&own_directory));
             Some(Arc::new(Net::start_with(listen, peer_handler, is_insecure).await?))
         }
         None => None,
