@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::{MIB, PeakMemory};
 use crate::harness::compiler;
-use crate::harness::process::{Node, assert_has, directory, serve_command, write_file};
+use crate::harness::process::{Node, directory, serve_command, write_file};
 use crate::harness::wait::SOON;
 use crate::operations::{metric, shared_library};
 use crate::text::{guest_text, stored};
@@ -48,7 +48,7 @@ fn the_budget_follows_the_limit_and_a_compilation_keeps_to_it() {
     // As after an upgrade, the node has to compile the module of a machine again.
     fs::remove_dir_all(root.join("data/modules/compiled")).unwrap();
     let node = start_limited(root, 200);
-    assert_has(&node.run(["apply", "large", "x"]).stderr, &["budget of 200 MiB"]);
+    SOON.until("the machine cannot be opened", || node.run(["doctor"]).text().contains("large are halted"));
     resize(&node, root, 1_024);
     SOON.until("the machine opens without a restart", || node.run(["apply", "large", "x"]).code == 0);
 }

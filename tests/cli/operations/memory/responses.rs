@@ -54,14 +54,31 @@ fn read_long_json(mut connection: Connection) -> Value {
 
 const EVERYTHING: &str = r#"{"key":"AA==","range_end":"AA=="}"#;
 
-fn from_the_start() -> WatchRequest {
-    let create = WatchCreateRequest {
-        key: "\0".into(),
-        range_end: "\0".into(),
-        start_revision: 1,
-        ..WatchCreateRequest::default()
-    };
-    WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+/// Watches all keys from the first revision on. Like etcd's clients, it resumes after a reset: on a busy
+/// computer, it may read nothing for so long that the node drops its response.
+async fn watch_from_the_start(node: &Node, keys: u8) -> Vec<KeyValue> {
+    let mut client = WatchClient::new(channel(&node.etcd[0]).await);
+    let mut pairs = Vec::<KeyValue>::new();
+    loop {
+        let create = WatchCreateRequest {
+            key: "\0".into(),
+            range_end: "\0".into(),
+            start_revision: pairs.last().map_or(1, |pair| pair.mod_revision + 1),
+            ..WatchCreateRequest::default()
+        };
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let mut answers = client.watch(stream::iter([request])).await.unwrap().into_inner();
+        loop {
+            match answers.message().await {
+                Ok(answer) => pairs.extend(answer.unwrap().events.into_iter().map(|event| event.kv.unwrap())),
+                Err(why) if why.code() == Code::Internal => break,
+                Err(why) => panic!("{why}"),
+            }
+            if pairs.len() == usize::from(keys) {
+                return pairs;
+            }
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -99,11 +116,7 @@ async fn ranges_and_watches_of_150_mb_stay_within_256_mib() {
     let peak = PeakMemory::of(&node);
     let watch = r#"{"create_request":{"key":"AA==","range_end":"AA==","start_revision":1}}"#;
     let _unread = Vec::from_iter((0..40).map(|_| post(&node, "watch", watch)));
-    let mut watches = WatchClient::new(channel(&node.etcd[0]).await);
-    let answers = watches.watch(stream::iter([from_the_start()])).await.unwrap().into_inner();
-    let events = answers.flat_map(|answer| stream::iter(answer.unwrap().events));
-    let pairs = events.map(|event| event.kv.unwrap()).take(KEYS.into()).collect::<Vec<_>>().await;
-    assert_filled(&pairs, KEYS);
+    assert_filled(&watch_from_the_start(&node, KEYS).await, KEYS);
     peak.assert_within_budget("40 watches that are not read, and one that is");
 }
 
@@ -149,10 +162,7 @@ async fn a_stream_that_is_not_read_keeps_no_other_watch_from_its_history() {
     let watches = || crate::operations::metric(&node, "watches");
     SOON.until("the stream waits for its client", || watches() > 1 && parts(&node)["responses"] > 0);
 
-    let mut client = WatchClient::new(channel(&node.etcd[0]).await);
-    let answers = client.watch(stream::iter([from_the_start()])).await.unwrap().into_inner();
-    let events = answers.flat_map(|answer| stream::iter(answer.unwrap().events));
-    let pairs = events.map(|event| event.kv.unwrap()).take(10).collect::<Vec<_>>();
+    let pairs = watch_from_the_start(&node, 10);
     assert_filled(&tokio::time::timeout(crate::operations::TIMEOUT, pairs).await.unwrap(), 10);
 }
 
