@@ -92,7 +92,7 @@ impl Backups {
             let is_following =
                 self.context.following.record().is_some_and(|it| it.phase == StandbyPhase::Following);
             let Some(reader) = archive.as_mut().filter(|_| is_following) else { return };
-            let mut follower = Follower::new(&self, reader, Purpose::KeepingUp);
+            let mut follower = Follower::new(&self, reader, ReadPurpose::KeepingUp);
             tokio::select! {
                 () = follower.keep_up() => {}
                 _ = requests.changed() => {}
@@ -105,7 +105,7 @@ impl Backups {
     pub(super) async fn apply_rest(
         self: &Arc<Self>,
         reader: &mut ArchiveReader,
-        purpose: Purpose,
+        purpose: ReadPurpose,
     ) -> Result<bool, Error> {
         answered(&reader.repository, reader.repository.claims()).await?;
         let mut follower = Follower::new(self, reader, purpose);
@@ -172,7 +172,7 @@ pub(super) async fn answered<T>(
 
 /// Why the archive is read.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Purpose {
+pub(super) enum ReadPurpose {
     KeepingUp,
     /// For a promotion that waits for all of it.
     Promotion,
@@ -191,7 +191,7 @@ struct UnreadableBackup {
 struct Follower<'a> {
     backups: &'a Arc<Backups>,
     reader: &'a mut ArchiveReader,
-    purpose: Purpose,
+    purpose: ReadPurpose,
     /// The oldest coverage that was read and that the cut has not reached. The latest may always be ahead.
     unreached: Option<Coverage>,
     /// The end of the last coverage that was read.
@@ -204,7 +204,7 @@ struct Follower<'a> {
 }
 
 impl<'a> Follower<'a> {
-    fn new(backups: &'a Arc<Backups>, reader: &'a mut ArchiveReader, purpose: Purpose) -> Self {
+    fn new(backups: &'a Arc<Backups>, reader: &'a mut ArchiveReader, purpose: ReadPurpose) -> Self {
         let clock = Clock::start();
         Follower {
             backups,
@@ -265,7 +265,7 @@ impl<'a> Follower<'a> {
         }
 
         switched?;
-        if self.purpose == Purpose::KeepingUp {
+        if self.purpose == ReadPurpose::KeepingUp {
             self.check_source(&claims)?;
         }
         Ok(false)
@@ -349,7 +349,7 @@ impl<'a> Follower<'a> {
     /// Gives up the cut, so that the next step adopts the newest backup of the reader's cluster.
     async fn start_over(&mut self, reader: &ArchiveReader, newest: &ArchivedBackup) -> Result<(), Error> {
         let id = newest.manifest.id();
-        if self.purpose == Purpose::HurriedPromotion {
+        if self.purpose == ReadPurpose::HurriedPromotion {
             return Err(Error::FailedPrecondition(format!("the standby has yet to restore the backup {id}")));
         }
         if let Some(known) = &self.unreadable
@@ -393,7 +393,7 @@ impl<'a> Follower<'a> {
                 self.unchanged = self.covered;
             }
             let reads_all =
-                self.purpose != Purpose::KeepingUp || self.unchanged.now().monotonic_ms >= STALLED_MS;
+                self.purpose != ReadPurpose::KeepingUp || self.unchanged.now().monotonic_ms >= STALLED_MS;
             let modules = backups.catalog.load().modules.keys().copied().collect();
             let from = Advance {
                 cut: &cut,

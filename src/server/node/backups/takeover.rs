@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::follow::{LOCATION_TIMEOUT, Purpose, answered};
+use super::follow::{LOCATION_TIMEOUT, ReadPurpose, answered};
 use super::{Backups, PromotionRequest};
 use crate::backup::claims::{Claim, ClaimKind};
 use crate::backup::fence::SILENCE;
@@ -120,7 +120,7 @@ impl Backups {
         }
 
         let is_hurried = takeover.accepts_loss;
-        let purpose = if is_hurried { Purpose::HurriedPromotion } else { Purpose::Promotion };
+        let purpose = if is_hurried { ReadPurpose::HurriedPromotion } else { ReadPurpose::Promotion };
         let applied = tokio::select! {
             applied = Box::pin(self.apply_rest(reader, purpose)) => applied.map_err(|why| why.to_string()),
             () = tokio::time::sleep(LOCATION_TIMEOUT), if is_hurried => {
