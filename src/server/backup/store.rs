@@ -22,7 +22,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW};
 
-use self::bucket::Bucket;
+use self::bucket::S3Bucket;
 use super::keys::Keyring;
 use super::location::{self, Location};
 use crate::error::Error;
@@ -34,16 +34,16 @@ const READ_BACK_DIFFERS: &str = "other bytes were read back; check the storage";
 
 /// A directory, or a prefix in a bucket.
 pub struct Objects {
-    store: Store,
+    store: Backend,
     /// The absolute path, or the URL.
     pub location: String,
     /// `None` if no key was given.
     pub(super) keyring: Option<Keyring>,
 }
 
-enum Store {
+enum Backend {
     Directory(PathBuf, Arc<dyn ObjectStore>),
-    Bucket(Box<Bucket>),
+    Bucket(Box<S3Bucket>),
 }
 
 impl Objects {
@@ -53,7 +53,7 @@ impl Objects {
         let store = match &location {
             Location::Directory(path) => open_directory(path, create),
             Location::Bucket { bucket, prefix } => {
-                Bucket::open(bucket, prefix).map(Box::new).map(Store::Bucket)
+                S3Bucket::open(bucket, prefix).map(Box::new).map(Backend::Bucket)
             }
         };
         let location = location.to_string();
@@ -65,8 +65,8 @@ impl Objects {
     /// `None` for a bucket.
     pub(super) fn directory(&self) -> Option<&std::path::Path> {
         match &self.store {
-            Store::Directory(path, _) => Some(path),
-            Store::Bucket(_) => None,
+            Backend::Directory(path, _) => Some(path),
+            Backend::Bucket(_) => None,
         }
     }
 
@@ -77,8 +77,8 @@ impl Objects {
         send: impl Fn(Arc<dyn ObjectStore>, Path) -> F,
     ) -> object_store::Result<T> {
         match &self.store {
-            Store::Directory(_, files) => guarded(send(files.clone(), name.into())).await,
-            Store::Bucket(bucket) => guarded(bucket.request(|client| send(client, name.into()))).await,
+            Backend::Directory(_, files) => guarded(send(files.clone(), name.into())).await,
+            Backend::Bucket(bucket) => guarded(bucket.request(|client| send(client, name.into()))).await,
         }
     }
 
@@ -268,11 +268,11 @@ async fn guarded<T>(request: impl Future<Output = object_store::Result<T>>) -> o
     })
 }
 
-fn open_directory(path: &std::path::Path, create: bool) -> Result<Store, Box<dyn std::error::Error>> {
+fn open_directory(path: &std::path::Path, create: bool) -> Result<Backend, Box<dyn std::error::Error>> {
     if create {
         DirBuilder::new().recursive(true).mode(0o700).create(path)?;
         location::sync_parents(path)?;
     }
     std::fs::read_dir(path)?;
-    Ok(Store::Directory(path.into(), Arc::new(LocalFileSystem::new_with_prefix(path)?.with_fsync(true))))
+    Ok(Backend::Directory(path.into(), Arc::new(LocalFileSystem::new_with_prefix(path)?.with_fsync(true))))
 }

@@ -34,7 +34,7 @@ struct Dialect {
 }
 
 /// Sends requests in the form that the bucket accepts.
-pub(super) struct Bucket {
+pub(super) struct S3Bucket {
     builder: AmazonS3Builder,
     prefix: Path,
     /// The dialect for the next request.
@@ -43,9 +43,9 @@ pub(super) struct Bucket {
     client: Mutex<Option<(Dialect, Arc<dyn ObjectStore>)>>,
 }
 
-impl Bucket {
+impl S3Bucket {
     /// Reads the variables `AWS_*`. Sends no request.
-    pub fn open(bucket: &str, prefix: &str) -> Result<Bucket, Box<dyn std::error::Error>> {
+    pub fn open(bucket: &str, prefix: &str) -> Result<S3Bucket, Box<dyn std::error::Error>> {
         let mut builder = AmazonS3Builder::new();
         for (name, value) in std::env::vars_os() {
             let Some(name) = name.to_str().filter(|name| name.starts_with("AWS_")) else { continue };
@@ -66,7 +66,7 @@ impl Bucket {
 
         // All clients share the credentials, whose source does not depend on the bucket's region.
         let credentials = builder.clone().build()?.credentials().clone();
-        Ok(Bucket {
+        Ok(S3Bucket {
             builder: builder.with_credentials(credentials),
             prefix: Path::parse(prefix)?,
             wanted: Arc::default(),
