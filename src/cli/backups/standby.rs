@@ -46,15 +46,10 @@ impl NodeStandby {
         };
         check(node.followed_location().as_deref())?;
         let Some(location) = &self.follow else { return Ok(()) };
-        if node.is_promoted() && !node.owes_fence() {
-            tracing::warn!("this node was promoted, and follows no more: remove --follow");
-            return Ok(());
-        }
-
         let repository = match self.open(location) {
             // Its location may be gone, and it must start nevertheless.
             Err(why) if node.is_promoted() => {
-                tracing::error!(%why, "the first cluster is not fenced: keep it stopped");
+                tracing::warn!(%why, "cannot write or renew the first cluster's fence: keep it stopped");
                 return Ok(());
             }
             opened => opened?,

@@ -10,7 +10,6 @@ use super::claims::{Claim, ClaimKind, Claims};
 use super::repository::Repository;
 use super::{BackupEndpoint, FenceChange};
 use crate::error::Error;
-use crate::id::ClusterVersion;
 use crate::messages::backup::{Fence, FenceStatus};
 use crate::time::Clock;
 
@@ -20,7 +19,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// its next look, and any other extends its archive every five seconds.
 pub(crate) const SILENCE: Duration = Duration::from_secs(7);
 /// A claim is written again after this time, so that no rule of a bucket deletes it for its age.
-const RENEWAL_MS: u64 = 3_600_000;
+pub(crate) const RENEWAL_MS: u64 = 3_600_000;
 
 /// What the claims ask of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,8 +92,10 @@ impl<'a, C: BackupEndpoint> FenceWatcher<'a, C> {
         // Only a cluster with a majority makes a claim, but any node obeys one.
         let mut is_confirmed = false;
         loop {
-            let status = self.cluster.describe_fence(is_confirmed).await?;
+            let mut status = self.cluster.describe_fence(is_confirmed).await?;
             let claims = self.repository.claims().await?;
+            // A restore from another location may have named a later cluster of the history.
+            status.history = claims.history_of(status.history);
             let next = |kind| claims.next(status.history, status.cluster, kind);
 
             match duty_of(&status, &claims) {
@@ -148,14 +149,13 @@ impl<'a, C: BackupEndpoint> FenceWatcher<'a, C> {
 
     /// Takes over from the `holder`, unless that objects or still archives.
     async fn settle(&self, own: Claim, holder: Claim) -> Result<(), Error> {
-        if let Some(before) = self.last_sign_of(holder.cluster).await? {
+        if let Some(before_ms) = self.archive_end_ms(holder.cluster).await? {
             let predecessor = format!("{:016x}", holder.cluster);
             tracing::info!(predecessor, "waiting {SILENCE:?} to see whether the former cluster still runs");
             tokio::time::sleep(SILENCE).await;
 
-            // A cluster of a later version objects by itself, and extends its archive also behind a fence.
-            let after = self.last_sign_of(holder.cluster).await?;
-            if after.is_some_and(|after| after != before && after.version < ClusterVersion::FENCES) {
+            // A cluster of an earlier release does not object, and one whose watchers stall cannot.
+            if self.archive_end_ms(holder.cluster).await?.is_some_and(|after_ms| after_ms != before_ms) {
                 return self.give_way(own, holder).await;
             }
         }
@@ -177,19 +177,9 @@ impl<'a, C: BackupEndpoint> FenceWatcher<'a, C> {
     }
 
     /// `None` if the location has no archive of the cluster.
-    async fn last_sign_of(&self, cluster: u64) -> Result<Option<SignOfLife>, Error> {
+    async fn archive_end_ms(&self, cluster: u64) -> Result<Option<u64>, Error> {
         let inventory = self.repository.inventory().await?;
         let newest = inventory.backups.iter().rfind(|it| it.cluster == cluster && it.archives_log);
-        Ok(newest.map(|backup| SignOfLife {
-            version: ClusterVersion(backup.cluster_version),
-            time_ms: inventory.coverage.get(&backup.id()).map_or(backup.time_ms, |it| it.until_ms),
-        }))
+        Ok(newest.map(|backup| inventory.coverage.get(&backup.id()).map_or(backup.time_ms, |it| it.until_ms)))
     }
-}
-
-/// The end of a cluster's archive.
-#[derive(Clone, Copy, PartialEq)]
-struct SignOfLife {
-    version: ClusterVersion,
-    time_ms: u64,
 }

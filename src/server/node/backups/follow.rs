@@ -48,7 +48,7 @@ const RULES_BYTES_MAX: usize = 4_000_000;
 
 impl Backups {
     /// Makes a new node the standby of the cluster in a location, or lets a standby go on. A promoted one
-    /// only writes the fence that it still owes.
+    /// only tends its fence.
     pub async fn follow(self: &Arc<Self>, repository: Repository) -> Result<(), Error> {
         let (record, location) = (self.context.following.record(), repository.location().to_owned());
         let repository = Arc::new(repository);

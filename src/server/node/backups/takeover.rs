@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use super::follow::{LOCATION_TIMEOUT, ReadPurpose, answered};
 use super::{Backups, PromotionRequest};
-use crate::backup::claims::{Claim, ClaimKind};
-use crate::backup::fence::SILENCE;
+use crate::backup::claims::{Claim, ClaimKind, Claims};
+use crate::backup::fence::{RENEWAL_MS, SILENCE};
 use crate::backup::follow::ArchiveReader;
 use crate::backup::{Repository, timestamp};
 use crate::error::Error;
@@ -98,10 +98,19 @@ impl Backups {
         following.check_restored()?;
         self.left_out(&following.record().unwrap_or_default(), request).await?;
 
-        let claim = match answered(&reader.repository, self.write_fence(reader, accepts_loss)).await {
-            Ok(claim) => claim,
+        let repository = reader.repository.clone();
+        let (claim, claims) = match answered(&repository, self.next_claim(reader, accepts_loss)).await {
+            Ok(found) => found,
             Err(why) => return takeover.go_unfenced(why).map(|()| takeover),
         };
+        if let Err(why) = answered(&repository, write_fence(&repository, claim, &claims)).await {
+            // The claim may have been written nevertheless.
+            return match takeover.go_unfenced(why) {
+                Ok(()) => Ok(takeover),
+                Err(why) => Err(withdraw(&repository, claim, why).await),
+            };
+        }
+
         takeover.is_fenced = true;
         match self.await_stop(reader, claim, &mut takeover).await.and_then(|()| following.check_restored()) {
             Ok(()) => Ok(takeover),
@@ -130,8 +139,9 @@ impl Backups {
         applied.or_else(|why| takeover.lose(why).map(|()| false))
     }
 
-    /// Claims the history of the reader's cluster. Only with `overrules` after another standby has done so.
-    async fn write_fence(&self, reader: &ArchiveReader, overrules: bool) -> Result<Claim, Error> {
+    /// This node's claim to the history of the reader's cluster, with those before it. Fails if another
+    /// standby holds the history, unless this one `overrules` it.
+    async fn next_claim(&self, reader: &ArchiveReader, overrules: bool) -> Result<(Claim, Claims), Error> {
         // An empty directory may be the mount point of a missing volume.
         reader.end_ms().await?;
         let claims = reader.repository.claims().await?;
@@ -145,10 +155,7 @@ impl Backups {
                 holder.cluster
             )));
         }
-        match reader.repository.contend(claim, &claims).await? {
-            None => Ok(claim),
-            Some(rival) => Err(contested(rival)),
-        }
+        Ok((claim, claims))
     }
 
     /// Waits until the fenced cluster has stopped, and the standby has all that it has archived.
@@ -208,7 +215,8 @@ impl Backups {
         }
     }
 
-    /// Probes whether a standby could write its fence, until it is promoted. Then writes one that it owes.
+    /// Probes whether a standby could write its fence, until it is promoted. Then writes one that it owes,
+    /// and keeps it young.
     pub(super) async fn tend_fence(self: Arc<Self>, repository: Arc<Repository>) {
         let following = &self.context.following;
         let mut probed: Option<Clock> = None;
@@ -228,7 +236,9 @@ impl Backups {
 
         while let Some(record) = following.record().filter(|record| record.owes_fence) {
             let written = async {
-                self.write_fence(&ArchiveReader::new(repository.clone(), record.cluster), true).await?;
+                let reader = ArchiveReader::new(repository.clone(), record.cluster);
+                let (claim, claims) = self.next_claim(&reader, true).await?;
+                write_fence(&repository, claim, &claims).await?;
                 tracing::warn!(location = repository.location(), "the first cluster's fence is written");
                 self.change_record(StandbyPhase::Promoted, |record| record.owes_fence = false).await
             };
@@ -241,6 +251,31 @@ impl Backups {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         following.note_location(LocationUse::Fencing, None);
+
+        loop {
+            tokio::time::sleep(Duration::from_millis(RENEWAL_MS)).await;
+            if let Err(why) = self.renew_fence(&repository).await {
+                tracing::warn!(%why, "cannot renew the first cluster's fence: remove --follow if it is gone");
+            }
+        }
+    }
+
+    /// Writes this node's fence again, unless another cluster has claimed the history since.
+    async fn renew_fence(&self, repository: &Repository) -> Result<(), Error> {
+        let followed = self.context.following.record().unwrap_or_default().cluster;
+        let claims = repository.claims().await?;
+        let holder = claims.holder(claims.history_of(followed));
+        if holder.cluster == self.peers.cluster() {
+            repository.write_claim(holder).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn write_fence(repository: &Repository, claim: Claim, before: &Claims) -> Result<(), Error> {
+    match repository.contend(claim, before).await? {
+        None => Ok(()),
+        Some(rival) => Err(contested(rival)),
     }
 }
 

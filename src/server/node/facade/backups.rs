@@ -90,12 +90,6 @@ impl Node {
             .is_some_and(|record| record.phase != StandbyPhase::Following)
     }
 
-    /// Whether this node was promoted, and has yet to write the fence for the cluster that it has followed.
-    #[doc(hidden)]
-    pub fn owes_fence(&self) -> bool {
-        self.parts.base.context.following.record().is_some_and(|record| record.owes_fence)
-    }
-
     /// Fails on a standby that has yet to restore a backup.
     #[doc(hidden)]
     pub fn check_restored(&self) -> Result<(), Error> {

@@ -62,9 +62,11 @@ impl Supervision {
         doubtful
     }
 
-    /// Whether a replica knows a leader or needs none, and waits for neither a snapshot nor a module.
+    /// Whether a replica knows a leader or needs none, and waits for neither a snapshot nor a module. In a
+    /// fenced cluster, none follows the history any more.
     fn may_follow(&self, replica: &Replica) -> bool {
         (self.context.following.is_standby() || replica.role().is_some_and(|role| role.leader.is_some()))
+            && self.catalog.check_unfenced().is_ok()
             && replica.missing_module().is_none()
             && !self.context.incoming.lock().contains(&replica.group)
     }
