@@ -46,7 +46,7 @@ struct ResponseMemory {
     waiters: Limit,
     /// Held by the first waiter.
     queue: tokio::sync::Mutex<()>,
-    spots: Mutex<BTreeMap<u64, Arc<dyn Droppable>>>,
+    spots: Mutex<BTreeMap<u64, RegisteredSpot>>,
     next_spot: AtomicU64,
     searched_ms: AtomicU64,
     clock: Clock,
@@ -72,6 +72,15 @@ pub fn has_room() -> bool {
 
 /// Drops the responses that have stalled, with everything that they hold.
 pub fn drop_stalled() {
+    drop_stalled_if(|_| true);
+}
+
+/// Like [`drop_stalled`], but only for long answers, which hold a spool.
+pub fn drop_stalled_long() {
+    drop_stalled_if(|spot| spot.is_long);
+}
+
+fn drop_stalled_if(is_selected: fn(&RegisteredSpot) -> bool) {
     let now_ms = now_ms();
     let is_due = |searched_ms: u64| (now_ms >= searched_ms + SEARCH_INTERVAL_MS).then_some(now_ms);
     if RESPONSES.searched_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, is_due).is_err() {
@@ -79,7 +88,8 @@ pub fn drop_stalled() {
     }
 
     let spots = Vec::from_iter(RESPONSES.spots.lock().values().cloned());
-    let responses = spots.iter().filter(|spot| spot.drop_if_stalled(now_ms)).count();
+    let responses =
+        spots.iter().filter(|spot| is_selected(spot) && spot.parked.drop_if_stalled(now_ms)).count();
     if responses > 0 {
         tracing::warn!(
             responses,
@@ -125,6 +135,12 @@ impl Reservation {
     }
 }
 
+#[derive(Clone)]
+struct RegisteredSpot {
+    is_long: bool,
+    parked: Arc<dyn Droppable>,
+}
+
 trait Droppable: Send + Sync {
     /// Returns whether it has dropped a response.
     fn drop_if_stalled(&self, now_ms: u64) -> bool;
@@ -149,10 +165,11 @@ pub struct ParkingSpot<T> {
 }
 
 impl<T: Send + 'static> ParkingSpot<T> {
-    pub fn new() -> ParkingSpot<T> {
+    /// `is_long`: whether the response is a long answer, which holds more than its present frame.
+    pub fn new(is_long: bool) -> ParkingSpot<T> {
         let number = RESPONSES.next_spot.fetch_add(1, Ordering::Relaxed);
         let parked = Arc::new(Mutex::new(None::<ParkedResponse<T>>));
-        RESPONSES.spots.lock().insert(number, parked.clone());
+        RESPONSES.spots.lock().insert(number, RegisteredSpot { is_long, parked: parked.clone() });
         ParkingSpot { number, parked }
     }
 

@@ -55,7 +55,7 @@ impl Spool {
         let _permit = loop {
             match tokio::time::timeout(STALL_CHECK_INTERVAL, &mut acquire).await {
                 Ok(permit) => break permit.expect("the semaphore is never closed"),
-                Err(_) => responses::drop_stalled(),
+                Err(_) => responses::drop_stalled_long(),
             }
         };
         Spool {
@@ -126,7 +126,7 @@ impl Spool {
 /// Writes to the file, which is created first if there is none. It has no name, so no crash leaves it behind.
 fn write(node: &Node, file: Option<Arc<File>>, encoded: &[u8], offset: u64) -> io::Result<Arc<File>> {
     if node.spare_disk_bytes() < encoded.len() as u64 {
-        responses::drop_stalled();
+        responses::drop_stalled_long();
         return Err(io::Error::other(format!("the disk would be nearly full with more than {offset} bytes")));
     }
 

@@ -26,6 +26,7 @@ pub struct PacedBody {
     unread: Option<Unread>,
     /// Present once the response is known to be large.
     spot: Option<ParkingSpot<Unread>>,
+    holds_memory: bool,
 }
 
 /// The part of a response that the library has not taken.
@@ -36,20 +37,20 @@ struct Unread {
 }
 
 pub fn pace(response: Response<Body>) -> Response<PacedBody> {
-    let spot = response.extensions().get::<HoldsMemory>().map(|_| ParkingSpot::new());
+    let holds_memory = response.extensions().get::<HoldsMemory>().is_some();
     response.map(|body| {
-        let mut paced = PacedBody { unread: Some(Unread { frame: None, body }), spot };
+        let mut paced = PacedBody { unread: Some(Unread { frame: None, body }), spot: None, holds_memory };
         paced.park();
         paced
     })
 }
 
 impl PacedBody {
+    /// Parks the response if dropping it would free memory.
     fn park(&mut self) {
-        if let Some(spot) = &self.spot
-            && let Some(unread) = self.unread.take()
-        {
-            spot.park(unread);
+        let holds_memory = self.holds_memory;
+        if let Some(unread) = self.unread.take_if(|unread| holds_memory || unread.frame.is_some()) {
+            self.spot.get_or_insert_with(|| ParkingSpot::new(holds_memory)).park(unread);
         }
     }
 }
@@ -97,9 +98,6 @@ impl HttpBody for PacedBody {
 
         // A response that waits for its own next frame is not parked, and so never counts as stalled.
         let piece = ready!(unread.poll_piece(context));
-        if unread.frame.is_some() {
-            this.spot.get_or_insert_with(ParkingSpot::new);
-        }
         this.park();
         Poll::Ready(piece)
     }
