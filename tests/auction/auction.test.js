@@ -264,8 +264,7 @@ describe("three nodes that serve the page, with stand-ins for login and payments
       `req -x509 -newkey rsa:2048 -nodes ${subject} -keyout key.pem -out cert.pem`.split(" "),
     );
     // Without a name that leads to all nodes, each is an origin of its own.
-    const options =
-      "--public=127.0.0.1:0 --public-cert=cert.pem --public-key=key.pem --http-origins=*";
+    const options = "--public=127.0.0.1:0 --public-cert=cert.pem --public-key=key.pem --http-origins=*";
     await cli("init", "--data-dir", "a");
     await cli("cluster", "close", "--data-dir", "a");
     for (const name of ["a", "b", "c"]) {
