@@ -558,7 +558,7 @@ describe("the console", () => {
   it("needs users under another name than localhost", async () => {
     const remote = await browser.newPage();
     await remote.goto(origin.replace("127.0.0.1", "console.test"));
-    await see("only on the node's own computer", remote);
+    await see("serves only its own computer", remote);
     cli("auth enable", PASSWORD);
     await remote.reload();
     await see("Without TLS", remote);

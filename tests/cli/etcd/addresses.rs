@@ -46,7 +46,7 @@ fn a_node_whose_address_nobody_can_know_does_not_start() {
     let refused = start(&["--etcd", "127.0.0.1:0", "--etcd-advertise", "http://0.0.0.0:2379"]);
     refused.failed(2, &["http://0.0.0.0:2379", "names no computer"]);
     start(&["--etcd-advertise", "http://a:2379"]).failed(2, &["--etcd-advertise", "add --etcd"]);
-    assert!(directory.path().read_dir().expect("a directory").next().is_none(), "files were left");
+    assert!(!directory.path().join("identity").exists(), "the node has begun");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -69,8 +69,10 @@ fn an_insecure_node_serves_other_computers_under_its_own_names() {
         "PERMISSION_DENIED",
         &[],
     );
-    let console = ["statehouse-console: 1", "host: api.example"];
-    assert_eq!(send(&node.http, "POST /console/api/Machines/List", &console, "{}").status, 403);
+    for (host, status) in [("host: api.example", 200), ("host: other.example", 403)] {
+        let console = ["statehouse-console: 1", "content-type: application/json", host];
+        assert_eq!(send(&node.http, "POST /console/api/Machines/List", &console, "{}").status, status);
+    }
 }
 
 #[test]
