@@ -7,6 +7,7 @@ use crate::kv::messages::{
 use axum::http::Request as HttpRequest;
 use prost::Message;
 use prost_reflect::DescriptorPool;
+use tonic::client::Grpc;
 use tonic::codegen::BoxStream;
 use tonic::service::Routes;
 use tonic::{Code, Streaming};
@@ -14,6 +15,7 @@ use tower::Service;
 
 use super::convert::{encoded_to_json, to_json};
 use super::*;
+use crate::api::console::transcode::DynamicCodec;
 use crate::api::etcd::message_size::{MESSAGE_BYTES_MAX, refuse_large};
 use crate::proto::etcd::DESCRIPTORS;
 use crate::proto::etcd::etcdserverpb::lease_client::LeaseClient;
