@@ -44,7 +44,7 @@ fn a_node_that_has_lost_its_volume_begins_no_second_cluster() {
     let volume = root.path().join("unmounted");
     fs::rename(&data, &volume).unwrap();
     for option in [None, Some("--bootstrap")] {
-        let line = format!("statehouse init --data-dir {}\n", data.display());
+        let line = format!("statehouse init --data-dir {}", data.display());
         run_with(serve(root.path(), "a", &[]).args(option), b"").failed(1, &["mount its volume", &line]);
     }
 
@@ -149,6 +149,8 @@ fn a_node_keeps_its_certificate_while_the_key_of_the_authority_is_put_away() {
     let (node, token) = closed(root.path(), &["--no-machine"]);
     node.stop();
     fs::remove_file(root.path().join("a/tls/ca-key.pem")).unwrap();
+    // A repetition makes no other authority.
+    offline(&["cluster", "close", "--data-dir", text(&root.path().join("a"))]).ok();
     run_as(&start(root.path(), "a", &["--no-machine"]), &token, "member list").ok();
 }
 

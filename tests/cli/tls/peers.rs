@@ -33,7 +33,7 @@ fn doctor_warns_of_a_peer_port_that_bypasses_users_or_client_certificates() {
     run_with(&mut node.command(["auth", "enable"]), b"a password\n").ok();
     let found =
         run_with(node.command(["doctor", "--user", "root"]).env("STATEHOUSE_PASSWORD", "a password"), b"");
-    assert!(found.ok().contains("peer port") && found.ok().contains("--peer-ca"), "{found:?}");
+    assert!(found.ok().contains("peer port") && found.ok().contains("cluster close"), "{found:?}");
 }
 
 #[test]
