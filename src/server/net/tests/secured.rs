@@ -60,7 +60,7 @@ fn only_nodes_with_a_certificate_of_the_cluster_connect() {
         reach(secured(TWO, &nodes)).await.unwrap();
         let admitted = host.seen.lock().ages.len();
         for (config, words) in [
-            (config(TWO), "this one does not: give this one --peer-ca"),
+            (config(TWO), "this one does not: give this one --join"),
             (secured(TWO, &others), "not trusted here"),
         ] {
             let why = reach(config).await.unwrap_err().to_string();
