@@ -811,7 +811,7 @@ const BACKUP_EXAMPLE: &str = r#"
 # Encrypt the backups with the key in a file, or else with the one that a command prints.
 #key_file = "/etc/statehouse/backup.key"
 #key_command = "vault kv get -field=key secret/statehouse"
-# Begin a location in S3 without a key. Whoever can read the bucket then has all data and secrets.
+# Begin a location in S3 without a key. Every reader of the bucket then has all data and secrets.
 #unencrypted = false
 "#;
 

@@ -69,7 +69,7 @@ pub struct Backup {
     remove_key: Option<String>,
     #[command(flatten)]
     key: KeyOptions,
-    /// Begin a location in S3 without a key; whoever can read the bucket then has all data and secrets
+    /// Begin a location in S3 without a key; every reader of the bucket then has all data and secrets
     #[arg(long, conflicts_with = "key")]
     unencrypted: bool,
     /// Do not ask before deleting
@@ -314,7 +314,7 @@ pub struct NodeBackups {
     /// Encrypt the backups with the key that this command for `sh` prints
     #[arg(long, value_name = "COMMAND")]
     backup_key_command: Option<String>,
-    /// Begin a location in S3 without a key; whoever can read the bucket then has all data and secrets
+    /// Begin a location in S3 without a key; every reader of the bucket then has all data and secrets
     #[arg(long)]
     backup_unencrypted: bool,
 }

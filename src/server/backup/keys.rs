@@ -324,7 +324,7 @@ impl Repository {
         self
     }
 
-    /// Lets backups begin a location in S3 without a key. Whoever can read the bucket then has all data and
+    /// Lets backups begin a location in S3 without a key. Every reader of the bucket then has all data and
     /// secrets of the cluster.
     pub fn unencrypted(self) -> Repository {
         Repository { may_begin_plain: true, ..self }
