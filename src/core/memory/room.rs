@@ -44,7 +44,15 @@ impl fmt::Display for Shortage {
 
 /// Fails unless `bytes` more fit into the budget now. It never fails if the system does not report the use.
 pub fn check_room(bytes: usize) -> Result<(), Shortage> {
-    let budget_bytes = budget_bytes();
+    check_within(budget_bytes(), bytes)
+}
+
+/// Fails if the computer or container is nearly full, whatever lower budget the operator has set.
+pub fn check_system_room() -> Result<(), Shortage> {
+    check_within(system::available_bytes().unwrap_or_else(budget_bytes), 0)
+}
+
+fn check_within(budget_bytes: usize, bytes: usize) -> Result<(), Shortage> {
     match used_bytes().map(|used_bytes| used_bytes.saturating_add(bytes)) {
         Some(used_bytes) if used_bytes > budget_bytes / 100 * FULL_PERCENT => {
             Err(Shortage { used_bytes, budget_bytes })

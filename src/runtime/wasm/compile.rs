@@ -63,6 +63,9 @@ pub enum Urgency {
     /// It runs only on idle processors, so that clients do not notice it. If it starves there, it starts
     /// again at normal priority: a process cannot raise its priority.
     GiveWay,
+    /// A machine cannot run without it. It has normal priority, and may exceed a budget that the operator has
+    /// set, but not the memory of the computer or container.
+    Needed,
 }
 
 /// Limits on compiling one module.
@@ -323,9 +326,18 @@ impl Parent<'_> {
             return Ok(());
         }
 
+        let is_needed = self.urgency == Urgency::Needed;
+        if is_needed && memory::check_system_room().is_ok() {
+            return Ok(());
+        }
+
         let signal = |signal| kill_process(Pid::from_child(child), signal).map_err(|e| self.cannot(&e));
         signal(Signal::STOP)?;
-        memory::make_room(0).map_err(|shortage| AttemptError::NoRoom { child_bytes, shortage })?;
+        let made = match memory::make_room(0) {
+            Err(_) if is_needed => memory::check_system_room(),
+            made => made,
+        };
+        made.map_err(|shortage| AttemptError::NoRoom { child_bytes, shortage })?;
         Ok(signal(Signal::CONT)?)
     }
 

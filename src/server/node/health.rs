@@ -111,7 +111,7 @@ impl Health {
             ("fence", self.fence_problem()),
             ("peers", self.unreachable_peers()),
             ("machines", self.unavailable_machines()),
-            ("halted", self.halted_machines()),
+            ("halted", self.halted_machines().or_else(|| self.unopened_machines())),
             ("tie", self.tied_machines()),
             ("lag", self.lagging_replicas()),
             ("core", self.busy_machines()),
@@ -222,6 +222,7 @@ impl Health {
             // The tie has its own advice.
             Ok(open) if self.context.disputes.tie(open.replica.group).is_some() => false,
             Ok(open) => open.replica.halted().is_some() && !open.replica.is_stopped_by_damage(&self.context),
+            Err(NotOpen::Broken(Error::LimitReached(_))) => false,
             Err(why) => {
                 matches!(why, NotOpen::Broken(_))
                     && !self.module_cache.damaged().contains_key(&machine.module)
@@ -231,6 +232,20 @@ impl Health {
             "the replicas of {names} are halted: see `statehouse machine explain`, then `statehouse machine \
              reseed`"
         )))
+    }
+
+    /// Machines that this node lacks the means to open, such as the memory to compile. A reseed would not
+    /// help.
+    fn unopened_machines(&self) -> Option<Problem> {
+        let mut reason = None;
+        let mut names = Vec::new();
+        for machine in self.registry.all().iter() {
+            if let Err(NotOpen::Broken(why @ Error::LimitReached(_))) = &machine.open {
+                reason.get_or_insert_with(|| why.to_string());
+                names.push(machine.record.name.clone());
+            }
+        }
+        Some(Problem::Failure(format!("this node cannot open {}: {}", listed(names)?, reason?)))
     }
 
     fn machines_where(&self, holds: impl Fn(&Machine) -> bool) -> Vec<String> {

@@ -341,7 +341,7 @@ impl ModuleCache {
         if let Some(module) = self.load_compiled(digest, world)? {
             return Ok(module);
         }
-        let artefact = self.compile(digest, Urgency::Normal)?;
+        let artefact = self.compile(digest, Urgency::Needed)?;
         let module = LoadedComponent::load(&self.engine, &artefact, world).map_err(unfit)?;
         Ok(self.keep(digest, module, &self.bytes(digest)?))
     }

@@ -51,7 +51,7 @@ impl Modules {
             let make_ready = async move {
                 modules.fetch_for_certain(digest).await;
                 // If it cannot be compiled, opening the machine reports that.
-                let _ = modules.compile_ahead(digest, Urgency::Normal).await;
+                let _ = modules.compile_ahead(digest, Urgency::Needed).await;
                 modules.catalog.changes.send_modify(|count| *count += 1);
             };
             let task = self.lifecycle.spawn(make_ready);

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::{MIB, PeakMemory};
 use crate::harness::compiler;
-use crate::harness::process::{Node, directory, serve_command, write_file};
+use crate::harness::process::{Node, assert_has, directory, serve_command, write_file};
 use crate::harness::wait::SOON;
 use crate::operations::{metric, shared_library};
 use crate::text::{guest_text, stored};
@@ -48,7 +48,17 @@ fn the_budget_follows_the_limit_and_a_compilation_keeps_to_it() {
     // As after an upgrade, the node has to compile the module of a machine again.
     fs::remove_dir_all(root.join("data/modules/compiled")).unwrap();
     let node = start_limited(root, 200);
-    SOON.until("the machine cannot be opened", || node.run(["doctor"]).text().contains("large are halted"));
+    let doctor = || node.run(["doctor"]).text().to_string();
+    SOON.until("the machine cannot be opened", || doctor().contains("cannot open large"));
+    assert_has(doctor(), &["give the node more memory"]);
+    assert!(!doctor().contains("reseed"));
     resize(&node, root, 1_024);
     SOON.until("the machine opens without a restart", || node.run(["apply", "large", "x"]).code == 0);
+    node.kill();
+
+    // A budget that the operator has set does not keep a machine from opening.
+    fs::remove_dir_all(root.join("data/modules/compiled")).unwrap();
+    let mut command = serve_command(&root.join("data"));
+    let node = Node::start(command.env_remove(compiler::VARIABLE).args(["--memory", "128MiB"]));
+    SOON.until("the machine opens", || node.run(["apply", "large", "x"]).code == 0);
 }
