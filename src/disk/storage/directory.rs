@@ -370,10 +370,11 @@ impl Directory {
         Ok(read_identity(root)?.map(|(_, identity)| identity))
     }
 
-    /// Makes the node the first one of a new cluster, durably, in the newest format.
+    /// Makes the node the first one of a new cluster, durably.
     #[doc(hidden)]
     pub fn begin_new_cluster(&mut self, cluster: u64, replica: u64) -> Result<(), DirectoryError> {
-        self.format = FORMAT_MAX;
+        // Release 0.6.0 reads all that a recovery writes, so the way back to that release stays open.
+        self.format = self.format.max(format_of(ClusterVersion::CHECKED_COPIES));
         self.identity =
             self.identity.take().map(|own| Identity { cluster, replica, contacts: Vec::new(), ..own });
         self.identity.clone().map_or(Ok(()), |identity| self.complete(identity))

@@ -76,6 +76,19 @@ fn the_hold_of_an_earlier_upgrade_does_not_shorten_the_next_one() {
 }
 
 #[test]
+fn a_recovery_keeps_the_way_back() {
+    let data = data_of_version_11("stopped");
+    offline(&["recover", "--data-dir", data.path().to_str().unwrap(), "--yes"]).ok();
+    let node = Node::serve(data.path(), &[]);
+    node.run(["kv", "put", "a", "1"]).ok();
+    assert_has(node.run(["status"]).ok(), &["version 11, held until 2"]);
+    assert_eq!(format_of(data.path()), 9);
+
+    node.run(["cluster", "finalize"]).ok();
+    assert_eq!(format_of(data.path()), 10);
+}
+
+#[test]
 fn the_hold_counts_the_runs_since_the_former_release_has_last_run() {
     let data = data_of_version_10("stopped");
     // As after an upgrade that was taken back.
