@@ -160,6 +160,7 @@ impl Commands {
         consistency: Consistency,
     ) -> Result<QueryResponse, Error> {
         let _inside = self.lifecycle.enter()?;
+        // Also for a machine on other nodes, which may not have seen the fence yet.
         if !matches!(consistency, Consistency::Local { .. }) {
             self.catalog.check_unfenced()?;
         }
@@ -214,7 +215,7 @@ impl Commands {
         let parts = found.serving()?;
         self.context.metrics.queries.inc();
         self.context.inline_sync.interrupt();
-        self.router.wait_consistent(&parts.replica, consistency).await?;
+        self.router.wait_current(&parts.replica, consistency).await?;
         // To break a tie, an operator compares the local answers of its sides.
         if parts.replica.standing.is_tied() && !self.is_operator(requester) {
             parts.replica.standing.check()?;

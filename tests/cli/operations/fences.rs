@@ -1,11 +1,12 @@
 //! At no time do two clusters acknowledge commands of one history: through promotions, recoveries and
 //! restores.
 
+mod drill;
+mod rivals;
+
 use std::fs;
-use std::sync::{Arc, Mutex};
 
-use statehouse::Client;
-
+use self::rivals::{Rivals, cluster_id};
 use super::archive::{archiver, moment, wait_covered};
 use super::standby::{read, standing, wait_current};
 use super::*;
@@ -15,94 +16,10 @@ use crate::released::hold::data_of_version_10;
 
 const FENCED: [&str; 2] = ["is fenced", "cluster unfence"];
 
-/// Clusters of one node with the same location. A client adds to `sum` at each one's address all the time,
-/// also while the node is down or starts.
-struct Rivals {
-    root: tempfile::TempDir,
-    location: String,
-    addresses: Vec<(&'static str, String)>,
-    /// The cluster of each acknowledged command, in the order of the answers.
-    acknowledged: Arc<Mutex<Vec<&'static str>>>,
-    clients: tokio::runtime::Runtime,
-}
-
-impl Rivals {
-    /// Also starts the cluster `first`.
-    fn new(names: &[&'static str]) -> (Rivals, Node) {
-        let root = directory();
-        let rivals = Rivals {
-            location: path(root.path(), "archive"),
-            root,
-            addresses: names.iter().map(|name| (*name, free_address())).collect(),
-            acknowledged: Arc::default(),
-            clients: tokio::runtime::Runtime::new().unwrap(),
-        };
-        for (name, address) in rivals.addresses.clone() {
-            let acknowledged = rivals.acknowledged.clone();
-            rivals.clients.spawn(async move {
-                loop {
-                    // A new client does not wait before it connects again.
-                    let client =
-                        Client::new([address.as_str()]).unwrap().with_timeout(Duration::from_secs(2));
-                    if client.apply("sum", "1").await.is_ok() {
-                        acknowledged.lock().unwrap().push(name);
-                    }
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                }
-            });
-        }
-
-        let first = rivals.start_archiving("first", &["--bootstrap", "--no-machine"]);
-        let first = first.with_machine("sum", &component("counter"));
-        rivals.wait_serving("first");
-        wait_covered(&rivals.location, &moment());
-        (rivals, first)
-    }
-
-    /// All nodes have one name, so that a copy of a directory can be started.
-    fn start(&self, name: &str, options: &[&str]) -> Node {
-        let (_, address) = self.addresses.iter().find(|(it, _)| *it == name).unwrap();
-        start(&self.root.path().join(name), "node", &[&["--client", address], options].concat())
-    }
-
-    fn start_archiving(&self, name: &str, options: &[&str]) -> Node {
-        let archiving = ["--backup", &self.location, "--archive-log", "--archive-every=200ms"];
-        self.start(name, &[&archiving, options].concat())
-    }
-
-    fn data_dir(&self, name: &str) -> String {
-        fs::create_dir_all(self.root.path().join(name)).unwrap();
-        path(&self.root.path().join(name), "node")
-    }
-
-    fn restore(&self, name: &str) {
-        let cluster = listed(&self.location)["backups"][0]["cluster"].as_str().unwrap().to_owned();
-        let data_dir = self.data_dir(name);
-        offline(&["restore", &self.location, "--cluster", &cluster, "--data-dir", &data_dir, "--name=node"])
-            .ok();
-    }
-
-    /// Waits until a cluster has acknowledged some more commands.
-    #[track_caller]
-    fn wait_serving(&self, name: &str) {
-        let count = || self.acknowledged.lock().unwrap().iter().filter(|it| **it == name).count();
-        let before = count();
-        WAIT.until("the cluster acknowledges commands", || count() >= before + 5);
-    }
-
-    /// Checks that these clusters have acknowledged commands one after another, and no others have.
-    #[track_caller]
-    fn assert_turns(&self, names: &[&str]) {
-        let mut turns = self.acknowledged.lock().unwrap().clone();
-        turns.dedup();
-        assert_eq!(turns, names);
-    }
-}
-
 /// Checks that a standby has a command that a cluster acknowledges now.
 #[track_caller]
 fn assert_follows(standby: &Node, source: &Node) {
-    let cluster = source.run(["member", "list", "--json"]).json()["cluster"].take();
+    let cluster = cluster_id(source);
     WAIT.until("the standby follows the cluster", || standing(standby)["followed_cluster"] == cluster);
     wait_current(standby);
 }
@@ -114,13 +31,13 @@ fn sum(node: &Node) -> usize {
 
 #[test]
 fn a_promotion_beside_a_running_cluster_stops_it_first_and_loses_nothing() {
-    let (rivals, first) = Rivals::new(&["first", "standby", "second-standby", "restored"]);
+    let (rivals, first) = Rivals::new();
     let [standby, second] =
         ["standby", "second-standby"].map(|it| rivals.start(it, &["--follow", &rivals.location]));
     assert_eq!(standby.run(["cluster", "promote", "--json"]).json()["warnings"], serde_json::json!([]));
     rivals.wait_serving("standby");
     rivals.assert_turns(&["first", "standby"]);
-    let acknowledged = rivals.acknowledged.lock().unwrap().len();
+    let acknowledged = rivals.acknowledged_count();
     assert!(sum(&standby) >= acknowledged);
 
     first.run(["apply", "sum", "1"]).failed(1, &FENCED);
@@ -141,12 +58,10 @@ fn a_promotion_beside_a_running_cluster_stops_it_first_and_loses_nothing() {
 
 #[test]
 fn a_recovered_cluster_fences_the_nodes_that_return_and_keeps_the_standby() {
-    let (rivals, first) = Rivals::new(&["first", "recovered", "standby"]);
+    let (rivals, first) = Rivals::new();
     let standby = rivals.start("standby", &["--follow", &rivals.location]);
     first.stop();
-    let data_dir = rivals.data_dir("recovered");
-    run_with(Command::new("cp").args(["-a", &rivals.data_dir("first"), &data_dir]), b"").ok();
-    offline(&["recover", "--data-dir", &data_dir, "--yes"]).ok();
+    rivals.recover("first", "recovered");
 
     let recovered = rivals.start_archiving("recovered", &[]);
     rivals.wait_serving("recovered");
@@ -158,13 +73,13 @@ fn a_recovered_cluster_fences_the_nodes_that_return_and_keeps_the_standby() {
     standby.run(["cluster", "promote"]).ok();
     rivals.wait_serving("standby");
     rivals.assert_turns(&["first", "recovered", "standby"]);
-    let acknowledged = rivals.acknowledged.lock().unwrap().len();
+    let acknowledged = rivals.acknowledged_count();
     assert!(sum(&standby) >= acknowledged);
 }
 
 #[test]
 fn a_restored_cluster_takes_over_only_from_one_that_has_stopped() {
-    let (rivals, first) = Rivals::new(&["first", "copy", "restored", "standby", "late-standby"]);
+    let (rivals, first) = Rivals::new();
     let standby = rivals.start("standby", &["--follow", &rivals.location]);
     rivals.restore("copy");
     let copy = rivals.start_archiving("copy", &[]);
@@ -193,6 +108,7 @@ fn a_fence_from_the_command_line_binds_all_nodes_until_it_is_lifted() {
     a.run(["destination", "set", "pay", &receiver.url, "--machine=shop"]).ok();
     a.run(["apply", "shop", "every 100 post pay tick"]).ok();
     a.run(["kv", "put", "a", "1"]).ok();
+    let lease = a.run(["lease", "grant", "--ttl", "1h"]).ok().to_owned();
     WAIT.until("a webhook arrives", || !receiver.requests().is_empty());
     let _archiver = archiver(&a, &location);
     let standby = start(root.path(), "standby", &["--follow", &location]);
@@ -204,6 +120,8 @@ fn a_fence_from_the_command_line_binds_all_nodes_until_it_is_lifted() {
     for node in [&a, &b, &c] {
         node.run(["kv", "put", "a", "2"]).failed(1, &FENCED);
         node.run(["kv", "get", "a"]).failed(1, &FENCED);
+        node.run(["lease", "show", &lease]).failed(1, &FENCED);
+        node.run(["table", "rows", "shop", "any"]).failed(1, &FENCED);
         assert_eq!(read(node, "a"), "1");
     }
     assert_eq!(receiver.requests().len(), sent);
@@ -224,7 +142,7 @@ fn a_fence_from_the_command_line_binds_all_nodes_until_it_is_lifted() {
 
 #[test]
 fn a_fence_that_cannot_be_written_is_reported_early_and_is_written_later() {
-    let (rivals, first) = Rivals::new(&["first", "standby"]);
+    let (rivals, first) = Rivals::new();
     let obstacle = format!("{}/fences", rivals.location);
     fs::write(&obstacle, "").unwrap();
     let following = ["--follow", &rivals.location];

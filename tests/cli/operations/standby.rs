@@ -466,5 +466,6 @@ fn the_lag_of_a_standby_stays_under_five_seconds_at_a_thousand_commands_a_second
     assert_eq!(standby.run(["apply", "sum", "0"]).ok(), commands.to_string());
     let promotion_ms = clock.now().monotonic_ms;
     println!("{rate} commands a second, a lag of at most {lag_ms} ms, a switch in {promotion_ms} ms");
-    assert!(rate >= 950 && lag_ms < 5_000 && promotion_ms < 10_000);
+    // Of those, the promotion waits 7 s for a sign of life from the stopped cluster.
+    assert!(rate >= 950 && lag_ms < 5_000 && promotion_ms < 15_000);
 }

@@ -243,7 +243,7 @@ impl Leases {
 
     async fn leases_of(&self, found: &Arc<Machine>, words: &LeaseQuery) -> Result<LeasePage, Error> {
         let replica = found.serving()?.replica.clone();
-        self.router.wait_consistent(&replica, Consistency::Linearizable).await?;
+        self.router.wait_current(&replica, Consistency::Linearizable).await?;
         let read_state = replica.read_state();
         let now_ms = replica.time_ms(&read_state, &self.context.clock);
         let page = match words.id {

@@ -60,7 +60,7 @@ impl Leases {
         // A lease may have been revoked meanwhile, through another node. Errors are ignored here: the renewal
         // that follows reports them.
         let replica = &machine.serving().ok()?.replica;
-        self.router.wait_consistent(replica, Consistency::Lease).await.ok()?;
+        self.router.wait_current(replica, Consistency::Lease).await.ok()?;
         let view = &replica.read_state().view;
         let mut found = None;
         for &id in leases {

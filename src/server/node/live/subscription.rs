@@ -61,7 +61,7 @@ impl LocalSubscription {
         let is_behind = |after| replica.read_state().applied.index.0 < after;
         let is_standby = server.context.following.is_standby();
         if !is_standby && (!poll.has_begun || poll.after.is_some_and(is_behind)) {
-            server.router.wait_consistent(replica, Consistency::Linearizable).await?;
+            server.router.wait_current(replica, Consistency::Linearizable).await?;
         }
         // If it is still behind, the indexes are from another history, such as a later copy of the disk.
         if !poll.after.is_some_and(is_behind) {

@@ -24,6 +24,15 @@ const AT_A_TIME: usize = 256;
 const CAUGHT_UP_MAX: usize = 1_000;
 
 impl Router {
+    /// Waits until a replica may answer a client's read. Unless the read is local, also fails if the cluster
+    /// is fenced, because its successor may have later writes.
+    pub async fn wait_current(&self, replica: &Replica, consistency: Consistency) -> Result<(), Error> {
+        if !matches!(consistency, Consistency::Local { .. }) {
+            self.catalog.check_unfenced()?;
+        }
+        self.wait_consistent(replica, consistency).await
+    }
+
     /// Waits until a replica has applied all that a read with this consistency must see. Unless the read
     /// is local, fails in a tie.
     pub async fn wait_consistent(&self, replica: &Replica, consistency: Consistency) -> Result<(), Error> {

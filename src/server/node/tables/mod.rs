@@ -147,7 +147,7 @@ impl Tables {
     /// The state after all writes that were acknowledged before the call.
     async fn latest_state(&self, machine: &Machine) -> Result<Arc<TableState>, Error> {
         let open = machine.serving()?;
-        self.router.wait_consistent(&open.replica, Consistency::Linearizable).await?;
+        self.router.wait_current(&open.replica, Consistency::Linearizable).await?;
         let (applied, view) = {
             let state = open.replica.read_state();
             (state.applied, state.view.clone())

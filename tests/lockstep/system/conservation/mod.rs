@@ -5,6 +5,9 @@
 //! Each fault is played as a passing one, on all nodes at once, and beside a node that is down, as long as an
 //! intact copy remains. The customers go on meanwhile, and their books are audited after each step.
 //!
+//! The second invariant, that at no time two clusters acknowledge commands of one history, needs several
+//! clusters. `tests/cli/operations/fences/drill.rs` checks both together.
+//!
 //! # Layout
 //! - `disks`, `states` and `clocks` have the faults
 //! - `drill` has the course of a step, and `vault` the writes and their check
