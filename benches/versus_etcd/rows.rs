@@ -63,9 +63,11 @@ pub enum Row {
     /// Pages of a long listing; the first one alone, or those after it.
     FirstPage,
     NextPages,
+    /// A range one revision ago, with the number of its keys and of the versions of each.
+    Past(usize, usize),
 }
 
-pub const ROWS: [(&str, Row); 16] = [
+pub const ROWS: [(&str, Row); 20] = [
     ("put 1x1", Row::Requests(Kind::Put, 1, 1)),
     ("put 10x100", Row::Requests(Kind::Put, 10, 100)),
     ("put 100x1000", Row::Requests(Kind::Put, 100, 1_000)),
@@ -82,6 +84,10 @@ pub const ROWS: [(&str, Row); 16] = [
     ("lease ends, lateness", Row::LeaseEnds),
     ("list 2M keys, first page", Row::FirstPage),
     ("list 2M keys, next pages", Row::NextPages),
+    ("past range, 1000 keys x 10", Row::Past(1_000, 10)),
+    ("past range, 1000 keys x 70", Row::Past(1_000, 70)),
+    ("past range, 4000 keys x 100", Row::Past(4_000, 100)),
+    ("past range, 20000 keys x 2", Row::Past(20_000, 2)),
 ];
 
 impl Row {
@@ -96,6 +102,7 @@ impl Row {
             Row::LeaseEnds => ended(servers).await,
             Row::FirstPage => listed(servers, true, time).await,
             Row::NextPages => listed(servers, false, time).await,
+            Row::Past(keys, versions) => read_past(servers, keys, versions, time).await,
         }
     }
 
@@ -246,6 +253,37 @@ async fn next_page(kv: &mut KvClient<Channel>, page: &mut RangeRequest, left: us
     assert_eq!((answer.count as usize, answer.kvs.len()), (left, PAGE as usize));
     page.revision = answer.header.expect("a header").revision;
     page.key = [&answer.kvs.last().expect("a key").key[..], &[0]].concat();
+}
+
+/// Measures ranges one revision ago. A put before each makes that a revision which nobody has read yet.
+async fn read_past(servers: &Servers, keys: usize, versions: usize, time: Duration) -> Figures {
+    let mut kv = KvClient::new(connect(servers).await).max_decoding_message_size(usize::MAX);
+    let prefix = format!("past/{keys}x{versions}");
+    let mut range = RangeRequest {
+        key: format!("{prefix}/").into_bytes(),
+        range_end: format!("{prefix}0").into_bytes(),
+        ..RangeRequest::default()
+    };
+    if kv.range(range.clone()).await.expect("answered").into_inner().count == 0 {
+        for first in (0..keys * versions).step_by(ADDED_TOGETHER) {
+            let put = |number| RequestOp::put(format!("{prefix}/{:08}", number % keys), vec![b'v'; 100]);
+            let txn = TxnRequest::default().then((first..first + ADDED_TOGETHER).map(put));
+            kv.txn(txn).await.expect("written");
+        }
+    }
+
+    let (cpu, start) = (servers.cpu_us(), Instant::now());
+    let mut took = Vec::new();
+    while took.is_empty() || start.elapsed() < time {
+        let written = kv.put(PutRequest::new(key(0), "v")).await.expect("written").into_inner();
+        range.revision = written.header.expect("a header").revision - 1;
+
+        let begun = Instant::now();
+        let answer = kv.range(range.clone()).await.expect("answered").into_inner();
+        took.push(begun.elapsed().as_micros() as u32);
+        assert_eq!(answer.kvs.len(), keys);
+    }
+    figures(servers.cpu_us() - cpu, start.elapsed(), took)
 }
 
 async fn put(kv: &mut KvClient<Channel>, key: Vec<u8>) {

@@ -10,7 +10,7 @@ use statehouse::proto::etcd::etcdserverpb::raw::kv_client::KvClient;
 use tonic::transport::Channel;
 
 use crate::etcd::{everything, kv_client};
-use crate::harness::process::Node;
+use crate::harness::process::{Node, json_lines};
 
 /// Twelve keys of this size are 6 MB.
 const VALUE_BYTES: usize = 500_000;
@@ -147,4 +147,37 @@ async fn the_command_line_reads_and_deletes_as_much() {
     assert_eq!((lines("20000"), lines("7000"), lines("9")), (KEYS + 10, 7_000, 9));
     assert_eq!(node.run(["kv", "del", "", "--prefix"]).ok(), (KEYS + 10).to_string());
     assert_eq!(kv.range(everything()).await.expect("found").into_inner().count, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_beside_a_writer_has_one_revision_however_many_versions_there_are() {
+    const KEYS: usize = 1_500;
+    const VERSIONS: usize = 71;
+    let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
+    let mut kv = kv_client(&node).await;
+    for first in (0..KEYS * VERSIONS).step_by(100) {
+        let put = |number| RequestOp::put(format!("key/{:04}", number % KEYS), "old");
+        kv.txn(TxnRequest::default().then((first..first + 100).map(put))).await.expect("written");
+    }
+
+    // The first and the last key always have the same value.
+    let mut write_both = async move |value: u64| {
+        let puts = ["a", "z"].map(|key| RequestOp::put(key, format!("written-{value}")));
+        kv.txn(TxnRequest::default().then(puts)).await.expect("written");
+    };
+    write_both(0).await;
+    let writer = tokio::spawn(async move {
+        for value in 1.. {
+            write_both(value).await;
+        }
+    });
+
+    for _ in 0..3 {
+        let mut pairs = json_lines(node.run(["kv", "export"]).ok());
+        pairs.retain(|line| line["key"].is_string());
+        assert_eq!(pairs.len(), KEYS + 2);
+        assert_eq!(pairs[0]["value"].as_str().expect("a value"), pairs[KEYS + 1]["value"]);
+    }
+    assert!(!writer.is_finished());
+    writer.abort();
 }
