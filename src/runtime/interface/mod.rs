@@ -10,6 +10,7 @@
 //! - `section`: the custom section that carries an interface in a component
 //! - `encode`: checks JSON against types, and writes its canonical form; `scan`: the tokens of JSON
 //! - `form`: the view of a type that `encode` needs; `everyday`: timestamps, dates, decimals and UUIDs
+//! - `words`: the notations of other programs for single values
 //! - `sample`: generates arguments; `compare`: finds the changes that break clients
 //! - `migrations`: reads the progress of the conversion of tables
 
@@ -27,6 +28,7 @@ pub mod section;
 mod summary;
 #[cfg(test)]
 mod tests;
+pub mod words;
 
 pub use self::compare::breaking_changes;
 pub(crate) use self::encode::{Mismatch, canonical_value, word_as_json};

@@ -31,6 +31,7 @@ pub enum HookFault {
     WrongSignature,
     NoId,
     TooLarge,
+    Compressed,
 }
 
 impl HookFault {
@@ -42,6 +43,7 @@ impl HookFault {
             HookFault::WrongSignature => "wrong_signature",
             HookFault::NoId => "no_id",
             HookFault::TooLarge => "too_large",
+            HookFault::Compressed => "compressed",
         }
     }
 
@@ -53,6 +55,7 @@ impl HookFault {
             HookFault::WrongSignature => "401, a wrong signature: check its `secret`",
             HookFault::NoId => "400, no id: check its `id`",
             HookFault::TooLarge => "413, too large: raise `limits.command_bytes_max`",
+            HookFault::Compressed => "415, a compressed body: turn the sender's compression off",
         }
     }
 }

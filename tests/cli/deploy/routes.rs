@@ -111,6 +111,42 @@ fn arguments_come_from_the_path_the_query_and_the_body_and_wrong_ones_stay_out_o
 }
 
 #[test]
+fn a_route_reads_links_and_drops_no_part_of_a_request() {
+    let (node, _checkout) = start("[api]\nignore_unknown_fields = true\n");
+    let put = |header: &str, body: &str| send(&node.public, "PUT /api/articles/7?title=Tea", &[header], body);
+    for header in [
+        "If-Match: *",
+        "If-None-Match: *",
+        "If-Unmodified-Since: Sat, 09 Jan 2027 10:00:00 GMT",
+        "Content-Range: bytes 5-8/9",
+    ] {
+        put(header, "").problem(400, "INVALID", &[header.split_once(':').unwrap().0]);
+    }
+    let form = "content-type: application/x-www-form-urlencoded";
+    for body in [r#"["admin"]"#, r#"["a=b"]"#, "admin", "[1,2]"] {
+        put(form, body).problem(400, "INVALID", &[]);
+    }
+    assert_reply(ask(&node, "GET /api/articles/count", ""), 200, "0");
+
+    assert_eq!(put(form, "csrf=%FF").status, 201);
+    assert_has(ask(&node, "GET /api/articles/007?utm_term=Zo%EB&utm_x=100%", "").ok(), &["Tea"]);
+}
+
+#[test]
+fn a_page_of_another_origin_reads_the_headers_of_a_route() {
+    let node = Node::temporary(&[&PUBLIC[..], &["--http-origins", "https://app.example"]].concat());
+    let private = "\"GET /api/private/{article-id}\" = { function = 'read', if_none = 401 }\n";
+    wiki(&format!("{ROUTES}{private}{VISITORS}")).deploy(&node, "").ok();
+    let echo = "GET /api/echo?status=200&name=x-total-count&value=7";
+    let for_page = send(&node.public, echo, &["origin: https://app.example"], "");
+    assert_has(&for_page.headers["access-control-expose-headers"], &["x-total-count"]);
+    assert_has(&ask(&node, echo, "").headers["vary"], &["origin"]);
+
+    let unknown = ask(&node, "GET /api/private/1", "");
+    assert!(unknown.status == 401 && unknown.headers["www-authenticate"] == "Bearer", "{unknown:?}");
+}
+
+#[test]
 fn an_application_chooses_its_names_its_errors_and_the_word_before_tokens() {
     let (node, provider) = (Node::temporary(&PUBLIC), Provider::start());
     let checkout = wiki(&format!(
@@ -182,6 +218,9 @@ fn a_wrong_route_is_refused_with_its_line_and_remedy() {
         (r#""GET /b/{slug}" = "read""#, "slug"),
         (r#""GET /b/{article-id}" = "remove""#, "use POST"),
         (r#""GET /b/:id" = "read""#, "{NAME}"),
+        (r#""GET /b/<int:article_id>" = "read""#, "{NAME}"),
+        (r#""GET /b/[articleId]" = "read""#, "{NAME}"),
+        (r#""GET /b/$article-id" = "read""#, "{NAME}"),
         (r#""/b" = "count""#, "GET, POST"),
         (r#""GET /v1/machines/x" = "count""#, "own API"),
         (r#""GET /b" = "nothing""#, "nothing"),

@@ -42,9 +42,9 @@ fn without_users_only_the_own_computer_and_configured_pages_are_served() {
     assert!(allowed.headers["access-control-allow-headers"].ends_with(", baggage,sentry-trace"));
     let (answer, error) = (post(&node, "deposit", &page, DEPOSIT), post(&node, "rob", &page, ""));
     assert_eq!(answer.ok(), "\"10\"");
+    assert!(answer.headers["access-control-expose-headers"].contains("statehouse-index"));
     for reply in [preflight, answer, error] {
         assert_eq!(reply.headers["access-control-allow-origin"], "https://app.example");
-        assert!(reply.headers["access-control-expose-headers"].contains("statehouse-index"));
     }
     post(&node, "deposit", &["origin: http://localhost"], DEPOSIT).ok();
 

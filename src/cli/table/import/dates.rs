@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use jiff::civil::{DateTime, Time};
 use jiff::tz::{AmbiguousOffset, TimeZone};
 
-use super::numbers;
+use crate::interface::words::{number, offset, shifted, time_of_day};
 
 const MONTHS: &str = "january february march april may june july august september october november december";
 
@@ -131,7 +131,7 @@ impl TimeNotation {
             UnixUnit::Ns => 0,
         };
         let parse = || {
-            let nanoseconds = numbers::shifted(text, power)?.split('.').next()?.parse::<i128>().ok()?;
+            let nanoseconds = shifted(text, power)?.split('.').next()?.parse::<i128>().ok()?;
             Timestamp::from_microsecond(nanoseconds.checked_add(500)?.div_euclid(1_000).try_into().ok()?).ok()
         };
         parse().map(Some).ok_or_else(|| "which is beyond the year 9999: check --unix-time".into())
@@ -153,21 +153,6 @@ pub fn evident_order(text: &str) -> Option<DateOrder> {
     }
 }
 
-/// Parses an offset from UTC.
-fn offset(text: &str) -> Result<String, String> {
-    if ["Z", "UTC", "GMT", "0"].iter().any(|word| word.eq_ignore_ascii_case(text)) {
-        return Ok("Z".into());
-    }
-    let parse = || {
-        let digits = text.strip_prefix(['+', '-'])?;
-        let compact = digits.split_at_checked(2).filter(|_| digits.len() == 4);
-        let (hours, minutes) = digits.split_once(':').or(compact).unwrap_or((digits, "0"));
-        let (hours, minutes) = (number(hours)?, number(minutes)?);
-        (hours < 24 && minutes < 60).then(|| format!("{}{hours:02}:{minutes:02}", &text[..1]))
-    };
-    parse().ok_or_else(|| "expected UTC, or an offset such as +01:00".into())
-}
-
 /// The day in digits, and the text after it.
 fn split(text: &str) -> (String, &str) {
     let (day, rest) = text.split_once([' ', 'T', 't']).unwrap_or((text, ""));
@@ -182,10 +167,6 @@ fn split_named_month(text: &str) -> Option<(String, &str)> {
     let name = (name.len() >= 3 && day.len() <= 2).then(|| name.to_ascii_lowercase())?;
     let month = MONTHS.split(' ').position(|month| month.starts_with(&name))? + 1;
     Some((format!("{year}-{month}-{day}"), words.next().unwrap_or_default()))
-}
-
-fn number(digits: &str) -> Option<u32> {
-    digits.parse().ok().filter(|_| !digits.starts_with('+'))
 }
 
 fn calendar_day(text: &str, order: Option<DateOrder>) -> Result<Option<String>, String> {
@@ -204,17 +185,4 @@ fn calendar_day(text: &str, order: Option<DateOrder>) -> Result<Option<String>, 
         }
     };
     Ok(Some(format!("{year:04}-{month:02}-{day:02}")))
-}
-
-/// Reads `14:30`, `2:30:15.5 PM`, or nothing as midnight.
-fn time_of_day(text: &str) -> Option<String> {
-    let text = if text.is_empty() { "0:00".to_owned() } else { text.trim().to_ascii_uppercase() };
-    let half_day = text.strip_suffix("AM").or_else(|| text.strip_suffix("PM"));
-    let (hours, rest) = half_day.unwrap_or(&text).trim_end().split_once(':')?;
-    let hours = match (number(hours)?, half_day) {
-        (hours, None) => hours,
-        (hours @ 1..=12, Some(_)) => hours % 12 + if text.ends_with("PM") { 12 } else { 0 },
-        _ => return None,
-    };
-    Some(format!("{hours:02}:{}{}", rest.replace(',', "."), if rest.contains(':') { "" } else { ":00" }))
 }

@@ -3,6 +3,7 @@
 use clap::ValueEnum;
 
 use crate::interface::Type;
+use crate::interface::words::{fitted, plain, shifted};
 
 const REMEDY: &str = "add --decimal point or --decimal comma";
 const CURRENCIES: &str = "$€£¥₹₩₽₺₪₫₴฿";
@@ -113,41 +114,4 @@ pub fn expanded_float(number: &str) -> Option<(String, usize)> {
     let distance = written.abs_diff(exact).min(written.abs_diff(10 * exact));
     let shortest = significant(&format!("{float:e}")).len();
     (distance <= 1_000 && shortest < digits.len()).then(|| (float.to_string(), shortest))
-}
-
-/// Drops a fraction of zeros from an integer.
-fn fitted(number: &str, is_integer: bool) -> String {
-    number.trim_end_matches('0').strip_suffix('.').filter(|_| is_integer).unwrap_or(number).to_owned()
-}
-
-/// Multiplies a plain number by a power of ten.
-pub fn shifted(number: &str, power: i16) -> Option<String> {
-    let (sign, unsigned) = number.split_at(usize::from(number.starts_with('-')));
-    let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
-    let places = usize::from(power.unsigned_abs());
-    let (mut digits, point) = match power < 0 {
-        true => (format!("{whole:0>places$}{fraction}"), whole.len().saturating_sub(places)),
-        false => (format!("{whole}{fraction:0<places$}"), whole.len() + places),
-    };
-    digits.insert(point, '.');
-    plain(&format!("{sign}{digits}"), '.')
-}
-
-/// The number without groups and with a point, if it is valid with this decimal mark.
-fn plain(text: &str, mark: char) -> Option<String> {
-    let sign = if text.starts_with(['-', '−']) { "-" } else { "" };
-    let unsigned = text.strip_prefix(['-', '−', '+']).unwrap_or(text);
-    let (whole, fraction) = unsigned.split_once(mark).unwrap_or((unsigned, ""));
-    let separator = whole.chars().find(|c| ".,'’ \u{a0}\u{202f}".contains(*c));
-    let groups = Vec::from_iter(whole.split(|c: char| Some(c) == separator));
-    let (first, rest) = groups.split_first()?;
-    let is_grouped = (1..=3).contains(&first.len())
-        && !first.starts_with('0')
-        && rest.iter().all(|group| group.len() == 3);
-    let digits = groups.concat();
-    let is_valid = (rest.is_empty() || is_grouped)
-        && digits.len() + fraction.len() > 0
-        && digits.bytes().chain(fraction.bytes()).all(|byte| byte.is_ascii_digit());
-    let point = if fraction.is_empty() { "" } else { "." };
-    is_valid.then(|| format!("{sign}{:0>1}{point}{fraction}", digits.trim_start_matches('0')))
 }

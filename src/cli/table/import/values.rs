@@ -11,13 +11,8 @@ use super::dates::{self, DateOrder, TimeNotation};
 use super::literals;
 use super::numbers::{self, DecimalMark, NumberReader};
 use crate::cli::table::columns::is_same_name;
-use crate::interface::{Type, json_elements, json_members, json_string};
+use crate::interface::{Type, json_elements, json_members, json_string, words};
 use crate::tables::{RowCase, RowField, RowType};
-
-/// The words of databases, and of spreadsheets in several languages.
-const TRUE_WORDS: [&str; 11] =
-    ["true", "t", "yes", "y", "1", "1.0", "wahr", "vrai", "verdadero", "vero", "waar"];
-const FALSE_WORDS: [&str; 10] = ["false", "f", "no", "n", "0", "0.0", "falsch", "faux", "falso", "onwaar"];
 
 #[derive(Debug, Args)]
 pub struct Notation {
@@ -170,10 +165,11 @@ impl<'a> ValueReader<'a> {
 
     /// Rewrites a text as a word of its type; `None` if it is in no other known notation.
     fn scalar(&mut self, name: &str, ty: &Type, text: &str) -> Result<Option<String>, String> {
-        let is_among = |words: &[&str]| words.iter().any(|word| word.eq_ignore_ascii_case(text));
+        if let Some(constant) = words::constant(ty, text) {
+            return Ok(Some(constant.into()));
+        }
+
         match ty {
-            Type::Bool if is_among(&TRUE_WORDS) => Ok(Some("true".into())),
-            Type::Bool if is_among(&FALSE_WORDS) => Ok(Some("false".into())),
             Type::Bytes => self.bytes(text),
             Type::Date | Type::Timestamp => {
                 let times = &self.notation.times;
@@ -188,9 +184,6 @@ impl<'a> ValueReader<'a> {
                 }
                 if *ty == Type::Date { times.date(text) } else { times.timestamp(text) }
             }
-            Type::F32 | Type::F64 if is_among(&["inf", "+inf"]) => Ok(Some("Infinity".into())),
-            Type::F32 | Type::F64 if is_among(&["-inf"]) => Ok(Some("-Infinity".into())),
-            Type::F32 | Type::F64 if is_among(&["nan"]) => Ok(Some("NaN".into())),
             _ if matches!(ty, Type::Decimal | Type::F32 | Type::F64) || ty.integer_range().is_some() => {
                 let Some((currency, amount)) = numbers::split_currency(text) else {
                     return self.numbers.read(ty, text);

@@ -6,12 +6,14 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::style::{Restyler, shown, styled};
+use super::style::{Restyler, is_misspelled, shown, styled};
 use crate::access::v1::JsonStyle;
-use crate::interface::{Field, Function, Type, json_elements, json_members, json_string, word_to_json};
+use crate::interface::{
+    Field, Function, Type, json_elements, json_members, json_string, word_to_json, words,
+};
 
-/// Pairs of a name and a word.
-type Words = Vec<(String, String)>;
+/// Pairs of a name and a word. Only the words of known names must be UTF-8.
+type Words = Vec<(String, Vec<u8>)>;
 
 /// The arguments that were found so far, with their canonical names.
 pub struct RouteArguments<'f> {
@@ -59,7 +61,12 @@ impl<'f> RouteArguments<'f> {
 
     pub fn add_form(&mut self, words: Words) -> Result<(), String> {
         self.add_words(words, self.restyler.style.ignores_unknown_fields)?;
-        // A form leaves out the checkboxes that are not ticked.
+        self.add_unticked();
+        Ok(())
+    }
+
+    /// Adds the values that a form leaves out: checkboxes that are not ticked, and empty lists.
+    pub fn add_unticked(&mut self) {
         for (parameter, value) in self.function.parameters.iter().zip(&mut self.values) {
             match parameter.ty {
                 Type::List(_) => _ = value.get_or_insert("[]".into()),
@@ -67,7 +74,6 @@ impl<'f> RouteArguments<'f> {
                 _ => {}
             }
         }
-        Ok(())
     }
 
     fn add_words(&mut self, words: Words, ignores_unknown: bool) -> Result<(), String> {
@@ -75,8 +81,11 @@ impl<'f> RouteArguments<'f> {
         for (name, word) in &words {
             // PHP and Rails mark the elements of a list so.
             match position_of(self.function, self.restyler.style, name.trim_end_matches("[]")) {
-                Some(position) => grouped[position].push(word.as_str()),
-                None if ignores_unknown && !self.is_misspelled(name) => {}
+                Some(position) => {
+                    let text = str::from_utf8(word).map_err(|_| format!("`{name}` is not UTF-8"))?;
+                    grouped[position].push(text);
+                }
+                None if ignores_unknown && !is_misspelled(name, &self.function.parameters) => {}
                 None => return Err(self.unknown(name)),
             }
         }
@@ -94,7 +103,8 @@ impl<'f> RouteArguments<'f> {
         for (name, json) in if text.is_empty() { Vec::new() } else { json_members(text)? } {
             match position_of(self.function, self.restyler.style, &name) {
                 Some(position) => self.add(&self.function.parameters[position], json)?,
-                None if self.restyler.style.ignores_unknown_fields && !self.is_misspelled(&name) => {}
+                None if self.restyler.style.ignores_unknown_fields
+                    && !is_misspelled(&name, &self.function.parameters) => {}
                 None => return Err(self.unknown(&name)),
             }
         }
@@ -151,16 +161,6 @@ impl<'f> RouteArguments<'f> {
         })
     }
 
-    /// Whether an unknown name is that of a parameter in another style. Its value must not be dropped.
-    fn is_misspelled(&self, name: &str) -> bool {
-        let letters = |name: &str| {
-            let stem = name.chars().take_while(|letter| *letter != '[');
-            String::from_iter(stem.filter(char::is_ascii_alphanumeric)).to_ascii_lowercase()
-        };
-        let given = letters(name);
-        self.function.parameters.iter().any(|parameter| letters(&parameter.name) == given)
-    }
-
     fn name_of(&self, parameter: &Field) -> String {
         styled(self.restyler.style.names(), &parameter.name)
     }
@@ -205,23 +205,32 @@ fn words_value(ty: &Type, words: &[&str]) -> Result<Option<String>, String> {
             format!("[{}]", elements.collect::<Result<Vec<_>, _>>()?.join(","))
         }
         (_, [word]) => word_value(inner, word)?,
+        // Rails and ASP.NET send a hidden "false" beside a ticked checkbox, one before and one after it.
+        (Type::Bool, [first, second]) => {
+            let values = [word_value(inner, first)?, word_value(inner, second)?];
+            match values.each_ref().map(String::as_str) {
+                [first, second] if first == second => first.into(),
+                ["true", "false"] | ["false", "true"] => "true".into(),
+                _ => return Err(format!("expected bool, found {} and {}", shown(first), shown(second))),
+            }
+        }
         _ => return Err(format!("it takes one value, and has {}", words.len())),
     }))
 }
 
 fn word_value(ty: &Type, word: &str) -> Result<String, String> {
-    match (ty, word.rsplit_once(' ')) {
-        // The value of a checkbox.
-        (Type::Bool, _) if word == "on" => Ok("true".into()),
+    let rewritten = match (ty, word.rsplit_once(' ')) {
         // The `+` of an offset arrives as a space unless it was escaped.
         (Type::Timestamp, Some((time, offset))) if time.contains(':') => {
-            Ok(json_string(&format!("{time}+{offset}")))
+            words::rewrite(ty, &format!("{time}+{offset}"))
         }
-        _ => single_value(&word_to_json(ty, word))
-            .ok()
-            .filter(|json| json != "null")
-            .ok_or_else(|| format!("expected {ty}, found {}", shown(word))),
-    }
+        _ => words::rewrite(ty, word),
+    };
+
+    single_value(&word_to_json(ty, rewritten.as_deref().unwrap_or(word)))
+        .ok()
+        .filter(|json| json != "null")
+        .ok_or_else(|| format!("expected {ty}, found {}", shown(word)))
 }
 
 /// Checks that a text cannot add members to the object that it becomes a part of.

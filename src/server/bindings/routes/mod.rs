@@ -135,6 +135,17 @@ pub fn function_of<'i>(
     if kind == FunctionKind::Command && route.method == "GET" {
         return Err(format!("`{name}` is a command, and GET must change nothing: use POST, or name a query"));
     }
+    for segment in route.segments() {
+        // As in Flask, Next.js and Remix. A text such as `$metadata` names no parameter, and stays.
+        if let Segment::Text(text) = segment
+            && let Some(marked) = text.strip_prefix(['<', '[', '$'])
+            && let Some(given) = marked.trim_end_matches(['>', ']']).rsplit(':').next()
+            && style::is_misspelled(given, &function.parameters)
+        {
+            return Err(format!("`{text}` would be plain text: a parameter is written {{NAME}}"));
+        }
+    }
+
     let mut taken = BTreeSet::new();
     for given in route.parameters().chain(Some(route.body.as_str()).filter(|it| !it.is_empty())) {
         let parameter =

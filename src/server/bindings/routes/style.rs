@@ -140,11 +140,13 @@ impl Restyler {
                 None => return Err(format!("missing field `{from}` of type {ty}").into()),
             }
         }
-        match given.first() {
-            Some((key, _)) if !(self.is_inward && self.style.ignores_unknown_fields) => {
+
+        let ignores_unknown = self.is_inward && self.style.ignores_unknown_fields;
+        match given.iter().find(|(key, _)| !ignores_unknown || is_misspelled(key, fields)) {
+            Some((key, _)) => {
                 Err(self.unknown("field", key, self.style.names(), fields.iter().map(|it| &it.name)))
             }
-            _ => Ok(format!("{{{}}}", members.join(","))),
+            None => Ok(format!("{{{}}}", members.join(","))),
         }
     }
 
@@ -179,6 +181,16 @@ impl Restyler {
         let known = if known.is_empty() { "none".into() } else { known.join(", ") };
         format!("unknown {noun} {} ({noun}s: {known})", shown(given)).into()
     }
+}
+
+/// Whether an unknown name is that of a field or parameter in another style. Its value must not be dropped.
+pub(super) fn is_misspelled(name: &str, fields: &[Field]) -> bool {
+    let letters = |name: &str| {
+        let stem = name.chars().take_while(|letter| *letter != '[');
+        String::from_iter(stem.filter(char::is_ascii_alphanumeric)).to_ascii_lowercase()
+    };
+    let given = letters(name);
+    fields.iter().any(|field| letters(&field.name) == given)
 }
 
 /// The name and the value of a variant's case.

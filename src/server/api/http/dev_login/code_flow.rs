@@ -86,7 +86,7 @@ impl DevLogin {
     /// Shows the form, or answers the submitted `form` with a code. The form posts to its own address, so
     /// both requests have the same query string.
     pub(super) fn authorize(&self, head: &Parts, form: Option<QueryString>) -> Result<Response, OauthError> {
-        let mut parameters = QueryString::of(head)?;
+        let mut parameters = QueryString::of(head);
         let redirect_uri = required(&mut parameters, "redirect_uri")?;
         let page = self.return_address(head, &redirect_uri, &mut parameters)?;
         for (name, expected) in [("response_type", "code"), ("code_challenge_method", "S256")] {
@@ -153,7 +153,7 @@ impl DevLogin {
 
     /// Sends the browser back to its page, which has forgotten its tokens.
     pub(super) fn log_out(&self, head: &Parts) -> Result<Response, OauthError> {
-        let mut parameters = QueryString::of(head)?;
+        let mut parameters = QueryString::of(head);
         match parameters.take_text("post_logout_redirect_uri")? {
             Some(uri) => Ok(self.return_address(head, &uri, &mut parameters)?.redirect(None)),
             None => Ok("You are logged out.\n".into_response()),

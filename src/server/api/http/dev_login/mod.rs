@@ -229,7 +229,7 @@ fn discovery(head: &Parts) -> Value {
 
 async fn read_form(head: &Parts, body: &mut Body) -> Result<QueryString, Error> {
     let bytes = input::read_body(head, body, FORM_LIMIT, IncompleteBodies::of(true)).await?;
-    QueryString::parse(&String::from_utf8_lossy(&bytes))
+    Ok(QueryString::parse(&String::from_utf8_lossy(&bytes)))
 }
 
 fn json_response(value: &Value) -> Response {

@@ -59,7 +59,7 @@ struct CallLine {
 impl Admitted<'_> {
     /// Starts the calls of a batch, and returns the stream of their answers.
     pub(super) async fn batch(&self, machine: &str, body: &mut Body) -> Result<Response, Problem> {
-        QueryString::of(self.head)?.finish("each call of a batch has its own")?;
+        QueryString::of(self.head).finish("each call of a batch has its own")?;
         let mut exactly_once = SESSION_HEADERS.into_iter().chain([IDEMPOTENCY_KEY]);
         if let Some(name) = exactly_once.find(|name| self.head.headers.contains_key(*name)) {
             let why = format!("a batch does not take the header `{name}`: write it into each call's line");

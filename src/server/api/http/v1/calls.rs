@@ -97,7 +97,7 @@ impl Admitted<'_> {
         if let Some(call) = self.route {
             return Box::pin(self.call_routed(call, (kind, function), body)).await;
         }
-        let mut parameters = QueryString::of(self.head)?;
+        let mut parameters = QueryString::of(self.head);
         if kind == FunctionKind::Command {
             check_method(method, "POST", "a command")?;
             self.caller.check_call(node, machine, kind, name)?;
@@ -135,14 +135,14 @@ impl Admitted<'_> {
 
     /// Sends the body as a command.
     pub(super) async fn apply_bytes(&self, machine: &str, body: &mut Body) -> Result<Response, Problem> {
-        QueryString::of(self.head)?.finish(ARGUMENTS_IN_BODY)?;
+        QueryString::of(self.head).finish(ARGUMENTS_IN_BODY)?;
         let command = self.read_body(body, self.command_limit()).await?;
         self.apply(machine, command, None).await
     }
 
     /// Sends the body as a query.
     pub(super) async fn query_bytes(&self, machine: &str, body: &mut Body) -> Result<Response, Problem> {
-        let mut parameters = QueryString::of(self.head)?;
+        let mut parameters = QueryString::of(self.head);
         let consistency = take_consistency(&mut parameters)?;
         parameters.finish(ARGUMENTS_IN_BODY)?;
         let request = self.read_body(body, self.query_limit()).await?;

@@ -154,7 +154,7 @@ pub fn keep_reconnecting(head: &Parts, problem: &Problem) -> Option<Response> {
 
 /// The keys that a request selects, the place of its first event, and the machine that it expects.
 fn selection(head: &Parts) -> Result<(KeySpan, Option<EventId>, Option<MachineId>), Error> {
-    let mut parameters = QueryString::of(head)?;
+    let mut parameters = QueryString::of(head);
     let span = match (parameters.take_bytes("key")?, parameters.take_bytes("prefix")?) {
         (Some(key), None) => KeySpan::key(key)?,
         (None, prefix) => KeySpan::prefix(prefix.unwrap_or_default())?,

@@ -2,7 +2,6 @@
 //!
 //! Promises: a command never runs without a safeguard that its client has evidently asked for.
 
-use axum::http::header;
 use axum::http::request::Parts;
 
 use super::input::{parse_number, shown, single_header};
@@ -16,10 +15,8 @@ pub const SESSION_HEADERS: [&str; 3] = ["statehouse-session", "statehouse-number
 
 /// The sequence number and the idempotency key of a command.
 pub fn read(head: &Parts) -> Result<(Option<Numbered>, Option<&str>), Error> {
-    if head.headers.get(header::IF_MATCH).is_some_and(|tag| tag != "*") {
-        let why = "a node cannot check the header `If-Match`: make the condition an argument of the command";
-        return Err(Error::Invalid(why.into()));
-    }
+    check_unconditional(head)?;
+
     // An empty key is refused later, and so is this spelling of it.
     let key = single_header(head, IDEMPOTENCY_KEY)?.map(|key| if key == "\"\"" { "" } else { key });
     let numbered = numbered(head)?;
@@ -27,6 +24,17 @@ pub fn read(head: &Parts) -> Result<(Option<Numbered>, Option<&str>), Error> {
         head.headers.keys().try_for_each(|name| check_spelling(name.as_str()))?;
     }
     Ok((numbered, key))
+}
+
+/// Refuses the headers that restrict a change (RFC 9110, 13.1 and 14.5), since the command would ignore them.
+fn check_unconditional(head: &Parts) -> Result<(), Error> {
+    const RESTRICTIONS: [&str; 4] = ["If-Match", "If-None-Match", "If-Unmodified-Since", "Content-Range"];
+    match RESTRICTIONS.into_iter().find(|name| head.headers.contains_key(*name)) {
+        Some(name) => Err(Error::Invalid(format!(
+            "a node cannot honour the header `{name}`: make its value an argument of the command"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Refuses a header such as `X-Idempotency-Key` or `Statehouse_Session`.

@@ -4,7 +4,7 @@
 //! configured.
 
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use tonic::Code;
 
@@ -17,9 +17,6 @@ use crate::error::Error;
 /// The headers that pages may send, besides those that a preflight request asks for.
 const REQUEST_HEADERS: &str = "accept, authorization, cache-control, content-type, idempotency-key, \
     last-event-id, statehouse-acknowledged, statehouse-number, statehouse-session, traceparent, tracestate";
-/// The headers that pages may read.
-const RESPONSE_HEADERS: &str =
-    "allow, retry-after, statehouse-index, statehouse-machine, statehouse-revision, www-authenticate";
 /// How long a browser may remember the answer to a preflight request.
 const PREFLIGHT_SECONDS: &str = "600";
 
@@ -34,7 +31,11 @@ impl ApiGuard {
     pub fn check(&self, context: &ServiceContext, request: &Parts, client: &ClientInfo) -> Result<(), Error> {
         let checked = self.check_site(request).and_then(|()| self.check_client(context, request, client));
         if let (Err(Error::Denied(_)), Some(log)) = (&checked, &context.audit) {
-            log.entry(request.uri.path(), true, Some(client)).of_stranger().finish(Code::PermissionDenied);
+            let sender = context.proxies.sender(&request.headers, Some(client));
+            log.entry(request.uri.path(), true, Some(client))
+                .at(sender)
+                .of_stranger()
+                .finish(Code::PermissionDenied);
         }
         checked
     }
@@ -92,11 +93,16 @@ impl ApiGuard {
 
     /// Lets a page of a configured origin read the response to its request.
     pub fn add_consent(&self, request: &Parts, response: &mut HeaderMap) {
-        if let Some(origin) = self.allowed_origin(request) {
-            response.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
-            response
-                .insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(RESPONSE_HEADERS));
+        // Also without an origin: a browser would reuse that response for a page's request.
+        if !self.sites.origins.is_empty() {
             response.append(header::VARY, HeaderValue::from_static("origin"));
         }
+        let Some(origin) = self.allowed_origin(request) else { return };
+
+        // A route's function may have set any of them.
+        let names = Vec::from_iter(response.keys().map(HeaderName::as_str)).join(", ");
+        response
+            .extend(HeaderValue::try_from(names).map(|names| (header::ACCESS_CONTROL_EXPOSE_HEADERS, names)));
+        response.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
     }
 }

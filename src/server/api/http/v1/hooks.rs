@@ -69,6 +69,8 @@ impl HttpApi {
             input::read_body(head, body, limit, IncompleteBodies::of(true)).await.inspect_err(|problem| {
                 if problem.is_too_large() {
                     node.note_hook_request(binding, Some(HookFault::TooLarge));
+                } else if input::content_coding(head).is_some() {
+                    node.note_hook_request(binding, Some(HookFault::Compressed));
                 }
             })?;
         let target = head.uri.path_and_query().map_or("", |target| target.as_str());

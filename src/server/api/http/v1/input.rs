@@ -11,6 +11,7 @@ use std::time::Duration;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
+use percent_encoding::percent_decode_str;
 
 use super::problem::Problem;
 use crate::api::bodies::{self, IncompleteBodies, REQUEST_BYTES};
@@ -47,6 +48,11 @@ impl BodyLimit {
     }
 }
 
+/// The compression of a request's body, if it has one.
+pub fn content_coding(head: &Parts) -> Option<&HeaderValue> {
+    head.headers.get(header::CONTENT_ENCODING).filter(|coding| *coding != "identity")
+}
+
 /// Reads a whole body. While it is incomplete, it counts among `bodies`.
 pub async fn read_body(
     head: &Parts,
@@ -55,7 +61,7 @@ pub async fn read_body(
     bodies: &IncompleteBodies,
 ) -> Result<Bytes, Problem> {
     let BodyLimit { bytes_max, remedy } = limit;
-    if let Some(coding) = head.headers.get(header::CONTENT_ENCODING).filter(|coding| *coding != "identity") {
+    if let Some(coding) = content_coding(head) {
         let coding = shown(&String::from_utf8_lossy(coding.as_bytes()));
         let why = Error::Invalid(format!("the body has the encoding {coding}: send it uncompressed"));
         return Err(Problem::from(why).with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE));
@@ -158,18 +164,18 @@ pub struct QueryString(Vec<(String, Vec<u8>)>);
 
 impl QueryString {
     /// Parses the query string of a request, in the encoding of forms.
-    pub fn of(head: &Parts) -> Result<QueryString, Error> {
+    pub fn of(head: &Parts) -> QueryString {
         QueryString::parse(head.uri.query().unwrap_or_default())
     }
 
     /// Parses a query string, or the body of a form.
-    pub fn parse(text: &str) -> Result<QueryString, Error> {
+    pub fn parse(text: &str) -> QueryString {
         let pairs = text.split('&').filter(|pair| !pair.is_empty());
         let decoded = pairs.map(|pair| {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            Ok((String::from_utf8_lossy(&decode(name)?).into_owned(), decode(value)?))
+            (String::from_utf8_lossy(&decode(name)).into_owned(), decode(value))
         });
-        decoded.collect::<Result<_, Error>>().map(QueryString)
+        QueryString(decoded.collect())
     }
 
     /// Parses a form that may be as long as a command.
@@ -179,7 +185,7 @@ impl QueryString {
             let why = format!("the form has {count} fields, the limit is {FORM_FIELDS_MAX}: send JSON");
             return Err(Error::TooLarge(why));
         }
-        QueryString::parse(text)
+        Ok(QueryString::parse(text))
     }
 
     /// Takes a parameter that may be any bytes.
@@ -201,6 +207,11 @@ impl QueryString {
         self.take_text(name)?.map(|text| parse_number(name, &text)).transpose()
     }
 
+    /// The remaining parameters.
+    pub fn into_pairs(self) -> Vec<(String, Vec<u8>)> {
+        self.0
+    }
+
     /// The remaining parameters, as text.
     pub fn into_words(self) -> Result<Vec<(String, String)>, Error> {
         self.0.into_iter().map(|(name, value)| to_text(&name, value).map(|text| (name, text))).collect()
@@ -218,42 +229,26 @@ fn to_text(name: &str, value: Vec<u8>) -> Result<String, Error> {
         .map_err(|_| Error::Invalid(format!("the parameter {} is not UTF-8", shown(name))))
 }
 
-fn decode(text: &str) -> Result<Vec<u8>, Error> {
-    let (mut rest, mut decoded) = (text.as_bytes(), Vec::with_capacity(text.len()));
-    while let Some((&first, after)) = rest.split_first() {
-        rest = after;
-        let mut byte = [if first == b'+' { b' ' } else { first }];
-        if first == b'%' {
-            let (digits, after) = rest.split_at(rest.len().min(2));
-            hex::decode_to_slice(digits, &mut byte).map_err(|_| {
-                Error::Invalid(format!(
-                    "{} in the query string or form has a `%` without two hexadecimal digits: write it as \
-                     %25",
-                    shown(text)
-                ))
-            })?;
-            rest = after;
-        }
-        decoded.extend(byte);
-    }
-    Ok(decoded)
+/// As in browsers, a `%` without two hexadecimal digits stands for itself.
+fn decode(text: &str) -> Vec<u8> {
+    percent_decode_str(&text.replace('+', " ")).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn parse(query: &str) -> Result<QueryString, Error> {
+    fn parse(query: &str) -> QueryString {
         QueryString::of(&axum::http::Request::get(format!("/?{query}")).body(()).unwrap().into_parts().0)
     }
 
     #[test]
     fn a_query_string_is_decoded_to_bytes_or_text() {
-        let mut query = parse("key=%ff%00&a+b=%C3%A4+%2B%26=&&flag").unwrap();
+        let mut query = parse("key=%ff%00&a+b=%C3%A4+%2B%26=&&flag&off=50%off");
         assert_eq!(query.take_bytes("key").unwrap().unwrap(), b"\xff\0");
         assert_eq!(
             query.into_words().unwrap(),
-            [("a b".into(), "ä +&=".into()), ("flag".into(), String::new())]
+            [("a b".into(), "ä +&=".into()), ("flag".into(), String::new()), ("off".into(), "50%off".into())]
         );
     }
 
@@ -293,12 +288,10 @@ mod tests {
     #[test]
     fn mistakes_in_a_query_string_are_named() {
         for (error, part) in [
-            (parse("a=100%").err(), "%25"),
-            (parse("a=%zz").err(), "%zz"),
-            (parse("a=%ff").unwrap().into_words().err(), "\"a\" is not UTF-8"),
-            (parse("a=1&a=2").unwrap().take_text("a").err(), "duplicate parameter `a`"),
-            (parse("a=-1").unwrap().take_number("a").err(), "found \"-1\""),
-            (parse("b=1").unwrap().finish("there is `a`").err(), "unknown parameter \"b\""),
+            (parse("a=%ff").into_words().err(), "\"a\" is not UTF-8"),
+            (parse("a=1&a=2").take_text("a").err(), "duplicate parameter `a`"),
+            (parse("a=-1").take_number("a").err(), "found \"-1\""),
+            (parse("b=1").finish("there is `a`").err(), "unknown parameter \"b\""),
         ] {
             let message = error.expect(part).to_string();
             assert!(message.contains(part), "{message}");

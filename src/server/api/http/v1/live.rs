@@ -90,7 +90,7 @@ impl Admitted<'_> {
                 POST, or let the proxy pass upgrades on";
             return Err(Error::Invalid(why.into()).into());
         }
-        QueryString::of(self.head)?.finish("this path takes none")?;
+        QueryString::of(self.head).finish("this path takes none")?;
         let bytes_max = self.api.context.limits.query_bytes_max;
         let remedy = "open several streams, or raise `limits.query_bytes_max`";
         let is_limited = self.caller.is_stranger() && bytes_max > STRANGERS_LIMIT.bytes_max;

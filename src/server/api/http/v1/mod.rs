@@ -133,6 +133,12 @@ impl HttpApi {
             // Libraries for OAuth renew their token after this challenge (RFC 6750, section 3.1).
             let challenge = HeaderValue::from_static(r#"Bearer error="invalid_token""#);
             response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+        } else if response.status() == StatusCode::UNAUTHORIZED {
+            // A route may have chosen this status, which needs a challenge (RFC 9110, 15.5.2).
+            response
+                .headers_mut()
+                .entry(header::WWW_AUTHENTICATE)
+                .or_insert(HeaderValue::from_static("Bearer"));
         }
         if head.method == Method::HEAD {
             // With HTTP/2, the library would send the body.

@@ -86,7 +86,7 @@ impl Admitted<'_> {
 
     /// Reads a body with exactly these fields, by the rules and with the messages for arguments.
     async fn read_fields(&self, body: &mut Body, fields: &[(&str, Type)]) -> Result<Value, Problem> {
-        QueryString::of(self.head)?.finish("this path takes none")?;
+        QueryString::of(self.head).finish("this path takes none")?;
         if self.head.headers.contains_key(IDEMPOTENCY_KEY) {
             let why = "only commands take the header `Idempotency-Key`: leave it out";
             return Err(Error::Invalid(why.into()).into());

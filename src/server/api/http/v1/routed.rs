@@ -120,6 +120,13 @@ fn routes_of(binding: &Binding) -> &Routes {
     binding.routes.as_ref().expect("the node lists only bindings with routes")
 }
 
+/// Whether a body consists of fields `NAME=VALUE`. A form escapes the quotes in its names, so JSON never
+/// does.
+fn has_only_fields(body: &[u8]) -> bool {
+    let mut fields = body.trim_ascii().split(|byte| *byte == b'&').filter(|field| !field.is_empty());
+    fields.all(|field| field.iter().find(|byte| b"=\"".contains(byte)) == Some(&b'='))
+}
+
 /// Lets a token follow the application's own word as it follows `Bearer`.
 fn accept_token_prefix(head: &mut Parts, prefix: &str) {
     let parts = header_text(head, "authorization").and_then(|text| text.trim().split_once(' '));
@@ -213,7 +220,7 @@ impl Admitted<'_> {
     ) -> Result<Response, Problem> {
         let (machine, name) = (call.route.machine.as_str(), function.name.as_str());
         self.caller.check_call(&self.api.context.node, machine, kind, name)?;
-        let mut parameters = QueryString::of(self.head)?;
+        let mut parameters = QueryString::of(self.head);
         if kind == FunctionKind::Query {
             audit::note_reading_method(route::QUERY);
             let consistency = take_consistency(&mut parameters)?;
@@ -246,10 +253,11 @@ impl Admitted<'_> {
                 arguments.add_path(name, word).map_err(Error::Invalid)?;
             }
         }
-        arguments.add_query(parameters.into_words()?).map_err(Error::Invalid)?;
+        arguments.add_query(parameters.into_pairs()).map_err(Error::Invalid)?;
         let mut sent_bytes = 0;
         if route.method == "GET" {
             self.check_no_body(body, "put the arguments into the query string").await?;
+            arguments.add_unticked();
         } else {
             let bytes = self.read_body(body, limit).await?;
             sent_bytes = bytes.len();
@@ -260,9 +268,8 @@ impl Admitted<'_> {
 
     fn add_body(&self, arguments: &mut RouteArguments, route: &Route, body: &[u8]) -> Result<(), Problem> {
         let content_type = header_text(self.head, "content-type").unwrap_or_default().to_ascii_lowercase();
-        // `curl -d` calls any body a form, but a form would have escaped the brace.
-        let is_form = content_type.starts_with("application/x-www-form-urlencoded")
-            && !body.trim_ascii().starts_with(b"{");
+        // `curl -d` calls any body a form.
+        let is_form = content_type.starts_with("application/x-www-form-urlencoded") && has_only_fields(body);
         let added = if !route.body.is_empty() {
             arguments.add_body(&route.body, body)
         } else if content_type.starts_with("multipart/") {
@@ -272,7 +279,7 @@ impl Admitted<'_> {
             );
         } else if is_form {
             let text = str::from_utf8(body).map_err(|_| Error::Invalid("the form is not UTF-8".into()))?;
-            arguments.add_form(QueryString::parse_form(text)?.into_words()?)
+            arguments.add_form(QueryString::parse_form(text)?.into_pairs())
         } else {
             arguments.add_json(body)
         };

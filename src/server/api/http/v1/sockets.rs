@@ -48,7 +48,7 @@ pub fn accept(head: &Parts, route: Route<'_>) -> Option<Result<Response, Problem
     header_text(head, "upgrade")?.eq_ignore_ascii_case("websocket").then(|| {
         let is_live = action == MachineAction::Live;
         if is_live {
-            QueryString::of(head)?.finish("send the token and the calls as a message")?;
+            QueryString::of(head).finish("send the token and the calls as a message")?;
         }
         if let Some(refusal) = websocket::refuse_version(head) {
             return Ok(refusal);
