@@ -372,9 +372,14 @@ impl Directory {
 
     /// Makes the node the first one of a new cluster, durably.
     #[doc(hidden)]
-    pub fn begin_new_cluster(&mut self, cluster: u64, replica: u64) -> Result<(), DirectoryError> {
-        // Release 0.6.0 reads all that a recovery writes, so the way back to that release stays open.
-        self.format = self.format.max(format_of(ClusterVersion::CHECKED_COPIES));
+    pub fn begin_new_cluster(
+        &mut self,
+        cluster: u64,
+        replica: u64,
+        version: ClusterVersion,
+    ) -> Result<(), DirectoryError> {
+        // During the hold, release 0.6.0 reads all that a recovery writes. Earlier releases do not.
+        self.format = self.format.max(format_of(version.max(ClusterVersion::CHECKED_COPIES)));
         self.identity =
             self.identity.take().map(|own| Identity { cluster, replica, contacts: Vec::new(), ..own });
         self.identity.clone().map_or(Ok(()), |identity| self.complete(identity))

@@ -50,7 +50,7 @@ fn ungrouped_number(ty: &Type, word: &str) -> Option<String> {
     match ty {
         // 1.000 is a thousand in many countries, so an integer keeps its point, and is refused for it.
         _ if exponent.is_empty() => Some(number),
-        Type::F32 | Type::F64 => exponent[1..].parse::<i16>().ok().map(|power| format!("{number}e{power}")),
+        Type::F32 | Type::F64 => exponent[1..].parse::<i32>().ok().map(|power| format!("{number}e{power}")),
         _ => {
             // No integer or decimal has more digits, and a short word must not become a long one.
             let power = exponent[1..].parse::<i8>().ok()?;

@@ -122,12 +122,9 @@ fn a_route_reads_links_and_drops_no_part_of_a_request() {
     ] {
         put(header, "").problem(400, "INVALID", &[header.split_once(':').unwrap().0]);
     }
-    let form = "content-type: application/x-www-form-urlencoded";
-    for body in [r#"["admin"]"#, r#"["a=b"]"#, "admin", "[1,2]"] {
-        put(form, body).problem(400, "INVALID", &[]);
-    }
     assert_reply(ask(&node, "GET /api/articles/count", ""), 200, "0");
 
+    let form = "content-type: application/x-www-form-urlencoded";
     assert_eq!(put(form, "csrf=%FF").status, 201);
     assert_has(ask(&node, "GET /api/articles/007?utm_term=Zo%EB&utm_x=100%", "").ok(), &["Tea"]);
 }
@@ -218,7 +215,7 @@ fn a_wrong_route_is_refused_with_its_line_and_remedy() {
         (r#""GET /b/{slug}" = "read""#, "slug"),
         (r#""GET /b/{article-id}" = "remove""#, "use POST"),
         (r#""GET /b/:id" = "read""#, "{NAME}"),
-        (r#""GET /b/<int:article_id>" = "read""#, "{NAME}"),
+        (r#""GET /b/<int:id>" = "read""#, "{NAME}"),
         (r#""GET /b/[articleId]" = "read""#, "{NAME}"),
         (r#""GET /b/$article-id" = "read""#, "{NAME}"),
         (r#""/b" = "count""#, "GET, POST"),

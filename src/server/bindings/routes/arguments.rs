@@ -1,7 +1,7 @@
 //! Collects the arguments of a route's function from the path, the query and the body.
 //!
 //! Promises: a word becomes exactly one value, whatever it contains; an argument that is given twice has
-//! one value, or the request is refused.
+//! one value, or the request is refused. Only a form's checkbox may come with a hidden field.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -54,33 +54,32 @@ impl<'f> RouteArguments<'f> {
         self.add(parameter, &json)
     }
 
-    /// Adds the words of a query string. Links often carry further ones, such as `utm_source`.
-    pub fn add_query(&mut self, words: Words) -> Result<(), String> {
-        self.add_words(words, true)
+    /// Adds the words of a query string. Links often carry further ones, such as `utm_source`. That of a GET
+    /// `is_form`: a browser may have sent a form in it.
+    pub fn add_query(&mut self, words: Words, is_form: bool) -> Result<(), String> {
+        self.add_words(words, true, is_form)
     }
 
     pub fn add_form(&mut self, words: Words) -> Result<(), String> {
-        self.add_words(words, self.restyler.style.ignores_unknown_fields)?;
-        self.add_unticked();
-        Ok(())
+        // Any text reads as a form of unknown names, and must not be taken for unticked checkboxes.
+        let has_known = words.iter().any(|(name, _)| self.position_of_word(name).is_some());
+        let mut slots = self.function.parameters.iter().zip(&self.values);
+        let has_unticked =
+            slots.any(|(parameter, value)| value.is_none() && unticked(&parameter.ty).is_some());
+        let ignores_unknown = self.restyler.style.ignores_unknown_fields && (has_known || !has_unticked);
+
+        self.add_words(words, ignores_unknown, true)
     }
 
-    /// Adds the values that a form leaves out: checkboxes that are not ticked, and empty lists.
-    pub fn add_unticked(&mut self) {
-        for (parameter, value) in self.function.parameters.iter().zip(&mut self.values) {
-            match parameter.ty {
-                Type::List(_) => _ = value.get_or_insert("[]".into()),
-                Type::Bool => _ = value.get_or_insert("false".into()),
-                _ => {}
-            }
-        }
+    fn position_of_word(&self, name: &str) -> Option<usize> {
+        // PHP and Rails mark the elements of a list so.
+        position_of(self.function, self.restyler.style, name.trim_end_matches("[]"))
     }
 
-    fn add_words(&mut self, words: Words, ignores_unknown: bool) -> Result<(), String> {
+    fn add_words(&mut self, words: Words, ignores_unknown: bool, is_form: bool) -> Result<(), String> {
         let mut grouped = vec![Vec::new(); self.values.len()];
         for (name, word) in &words {
-            // PHP and Rails mark the elements of a list so.
-            match position_of(self.function, self.restyler.style, name.trim_end_matches("[]")) {
+            match self.position_of_word(name) {
                 Some(position) => {
                     let text = str::from_utf8(word).map_err(|_| format!("`{name}` is not UTF-8"))?;
                     grouped[position].push(text);
@@ -89,10 +88,17 @@ impl<'f> RouteArguments<'f> {
                 None => return Err(self.unknown(name)),
             }
         }
+
         for (parameter, words) in self.function.parameters.iter().zip(grouped) {
-            let value = words_value(&parameter.ty, &words)
+            let value = words_value(&parameter.ty, &words, is_form)
                 .map_err(|why| format!("{}: {why}", self.name_of(parameter)))?;
             value.map_or(Ok(()), |json| self.add(parameter, &json))?;
+        }
+
+        if is_form {
+            for (parameter, value) in self.function.parameters.iter().zip(&mut self.values) {
+                *value = value.take().or_else(|| unticked(&parameter.ty).map(str::to_owned));
+            }
         }
         Ok(())
     }
@@ -193,8 +199,17 @@ fn canonical(parameter: &Field, json: &str) -> Result<String, String> {
     alone.canonical_arguments(format!("{{\"{}\":{json}}}", parameter.name).as_bytes())
 }
 
+/// The value that a form means by leaving a field out: a checkbox that is not ticked, or an empty list.
+fn unticked(ty: &Type) -> Option<&'static str> {
+    match ty {
+        Type::List(_) => Some("[]"),
+        Type::Bool => Some("false"),
+        _ => None,
+    }
+}
+
 /// The JSON for all words of one name. Each is an element if the type is a list.
-fn words_value(ty: &Type, words: &[&str]) -> Result<Option<String>, String> {
+fn words_value(ty: &Type, words: &[&str], is_form: bool) -> Result<Option<String>, String> {
     let inner = without_option(ty);
     Ok(Some(match (inner, words) {
         (_, []) => return Ok(None),
@@ -206,7 +221,7 @@ fn words_value(ty: &Type, words: &[&str]) -> Result<Option<String>, String> {
         }
         (_, [word]) => word_value(inner, word)?,
         // Rails and ASP.NET send a hidden "false" beside a ticked checkbox, one before and one after it.
-        (Type::Bool, [first, second]) => {
+        (Type::Bool, [first, second]) if is_form => {
             let values = [word_value(inner, first)?, word_value(inner, second)?];
             match values.each_ref().map(String::as_str) {
                 [first, second] if first == second => first.into(),

@@ -137,10 +137,9 @@ pub fn function_of<'i>(
     }
     for segment in route.segments() {
         // As in Flask, Next.js and Remix. A text such as `$metadata` names no parameter, and stays.
+        let names_parameter = |text| style::is_misspelled(text, &function.parameters);
         if let Segment::Text(text) = segment
-            && let Some(marked) = text.strip_prefix(['<', '[', '$'])
-            && let Some(given) = marked.trim_end_matches(['>', ']']).rsplit(':').next()
-            && style::is_misspelled(given, &function.parameters)
+            && (text.starts_with(['<', '[']) || text.starts_with('$') && names_parameter(text))
         {
             return Err(format!("`{text}` would be plain text: a parameter is written {{NAME}}"));
         }

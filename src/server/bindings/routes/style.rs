@@ -123,10 +123,16 @@ impl Restyler {
     fn record(self, fields: &[Field], json: &str) -> Converted {
         let mut given = json_members(json)?;
         let mut members = Vec::new();
-        for Field { name, ty, .. } in fields {
+        let mut absent = Vec::new();
+        for field @ Field { name, ty, .. } in fields {
             let (from, to) = self.spellings(self.style.names(), name);
             let is_optional = matches!(ty, Type::Option(_));
-            match given.iter().position(|(key, _)| *key == from).map(|at| given.swap_remove(at)) {
+            let found = given.iter().position(|(key, _)| *key == from).map(|at| given.swap_remove(at));
+            if found.is_none() {
+                absent.push(field);
+            }
+
+            match found {
                 Some((_, value)) => {
                     members.push(format!(
                         "\"{to}\":{}",
@@ -142,7 +148,7 @@ impl Restyler {
         }
 
         let ignores_unknown = self.is_inward && self.style.ignores_unknown_fields;
-        match given.iter().find(|(key, _)| !ignores_unknown || is_misspelled(key, fields)) {
+        match given.iter().find(|(key, _)| !ignores_unknown || is_misspelled(key, absent.iter().copied())) {
             Some((key, _)) => {
                 Err(self.unknown("field", key, self.style.names(), fields.iter().map(|it| &it.name)))
             }
@@ -184,13 +190,13 @@ impl Restyler {
 }
 
 /// Whether an unknown name is that of a field or parameter in another style. Its value must not be dropped.
-pub(super) fn is_misspelled(name: &str, fields: &[Field]) -> bool {
+pub(super) fn is_misspelled<'f>(name: &str, fields: impl IntoIterator<Item = &'f Field>) -> bool {
     let letters = |name: &str| {
         let stem = name.chars().take_while(|letter| *letter != '[');
         String::from_iter(stem.filter(char::is_ascii_alphanumeric)).to_ascii_lowercase()
     };
     let given = letters(name);
-    fields.iter().any(|field| letters(&field.name) == given)
+    fields.into_iter().any(|field| letters(&field.name) == given)
 }
 
 /// The name and the value of a variant's case.

@@ -83,8 +83,8 @@ fn the_body_of_errors_takes_values_as_json_and_only_once() {
 fn searched(query: &[(&str, &[u8])]) -> Result<Value, String> {
     let interface = Interface::parse(WIT).unwrap();
     let mut arguments = RouteArguments::new(interface.function("search").unwrap().1, JsonStyle::default());
-    arguments.add_query(query.iter().map(|(name, word)| (name.to_string(), word.to_vec())).collect())?;
-    arguments.add_unticked();
+    arguments
+        .add_query(query.iter().map(|(name, word)| (name.to_string(), word.to_vec())).collect(), true)?;
     Ok(serde_json::from_slice::<Value>(&arguments.encode()?).unwrap()["search"].take())
 }
 
@@ -153,8 +153,22 @@ fn a_misspelled_field_is_not_among_the_ignored_ones() {
             let style = JsonStyle { ignores_unknown_fields: true, ..style(NameStyle::Camel) };
             RouteArguments::new(function, style).add_body("lines", line.as_bytes())
         };
-        assert_eq!(order(r#"[{"itemId":1,"tags":[],"colour":1}]"#), Ok(()));
+        assert_eq!(order(r#"[{"itemId":1,"_itemId":1,"tags":[],"colour":1}]"#), Ok(()));
         let why = order(r#"[{"itemId":1,"tags":[],"colour":1,"gift_note":"a"}]"#).unwrap_err();
         assert!(why.contains("gift_note") && why.contains("giftNote"), "{why}");
     });
+}
+
+#[test]
+fn only_a_form_has_checkboxes() {
+    let interface = Interface::parse(WIT).unwrap();
+    let style = JsonStyle { ignores_unknown_fields: true, ..JsonStyle::default() };
+    let arguments = || RouteArguments::new(interface.function("search").unwrap().1, style);
+    let word = |name: &str, value: &str| (name.to_owned(), value.as_bytes().to_vec());
+
+    assert!(arguments().add_query(vec![word("active", "true"), word("active", "false")], false).is_err());
+    assert_eq!(arguments().add_form(vec![word("csrf", "7"), word("page", "1")]), Ok(()));
+    for body in [r#"["admin"]"#, "<?xml version", "YWRtaW4"] {
+        assert!(arguments().add_form(vec![word(body, "")]).unwrap_err().contains("unknown argument"));
+    }
 }

@@ -202,7 +202,7 @@ impl Recovery {
         SetAside::of(&self.directory.state()).keep()?;
         // The catalog takes its history from the former id, which a repeated recovery would no longer find.
         let mut writes = vec![self.stage_catalog()?];
-        self.directory.begin_new_cluster(time::seed(), FOUNDER.0)?;
+        self.directory.begin_new_cluster(time::seed(), FOUNDER.0, self.version)?;
         let fork = Batch::compacting_fork(Clock::start().now().wall_ms, self.kv_modules);
         let fork = with_accounts(fork, self.version);
         for SurvivingMachine { group, replica, .. } in self.machines {

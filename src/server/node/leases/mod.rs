@@ -226,6 +226,7 @@ impl Leases {
 
     async fn leases_anywhere(&self, words: LeaseQuery) -> Result<LeasePage, Error> {
         let _inside = self.lifecycle.enter()?;
+        self.catalog.check_unfenced()?;
         let found = self.router.find_ready(&words.machine).await?;
         match found.read_here(self.leases_of(&found, &words)).await {
             Err(why) if found.is_read_elsewhere() || matches!(why, Error::NotLeader { .. }) => {

@@ -50,7 +50,7 @@ impl Router {
         operation: &Operation,
     ) -> Result<Option<OutcomeWithReason>, Error> {
         let replica = &machine.serving()?.replica;
-        self.wait_consistent(replica, Consistency::Linearizable).await?;
+        self.wait_current(replica, Consistency::Linearizable).await?;
         let stored = outcome_in(&replica.read_state(), operation);
         let Some(first) = stored.map_err(|fault| self.lifecycle.stop_after_fault(fault.into()))? else {
             return Ok(None);

@@ -85,6 +85,10 @@ impl Tables {
     pub async fn read(&self, query: TablesQuery) -> Result<TablesAnswer, Error> {
         let _inside = self.lifecycle.enter()?;
         let (name, snapshot) = query.target();
+        // An open snapshot is from before the fence.
+        if snapshot.is_none() {
+            self.catalog.check_unfenced()?;
+        }
         let machine = self.find(name).await?;
         let forwarded = || RpcMethod::Tables(Box::new(TablesCall { query: Some(query.clone()) }));
         if let Some(node) = snapshot.map(|id| NodeId(id.node)).filter(|node| *node != self.router.id()) {

@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 
 use super::calls::{INDEX, REVISION};
-use super::exactly_once::{IDEMPOTENCY_KEY, SESSION_HEADERS};
+use super::exactly_once::{IDEMPOTENCY_KEY, SESSION_HEADERS, check_unconditional};
 use super::input::{BodyLimit, QueryString, shown};
 use super::live::SEND_TIMEOUT;
 use super::problem::Problem;
@@ -60,6 +60,7 @@ impl Admitted<'_> {
     /// Starts the calls of a batch, and returns the stream of their answers.
     pub(super) async fn batch(&self, machine: &str, body: &mut Body) -> Result<Response, Problem> {
         QueryString::of(self.head).finish("each call of a batch has its own")?;
+        check_unconditional(self.head)?;
         let mut exactly_once = SESSION_HEADERS.into_iter().chain([IDEMPOTENCY_KEY]);
         if let Some(name) = exactly_once.find(|name| self.head.headers.contains_key(*name)) {
             let why = format!("a batch does not take the header `{name}`: write it into each call's line");

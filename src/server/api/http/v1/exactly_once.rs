@@ -27,7 +27,7 @@ pub fn read(head: &Parts) -> Result<(Option<Numbered>, Option<&str>), Error> {
 }
 
 /// Refuses the headers that restrict a change (RFC 9110, 13.1 and 14.5), since the command would ignore them.
-fn check_unconditional(head: &Parts) -> Result<(), Error> {
+pub fn check_unconditional(head: &Parts) -> Result<(), Error> {
     const RESTRICTIONS: [&str; 4] = ["If-Match", "If-None-Match", "If-Unmodified-Since", "Content-Range"];
     match RESTRICTIONS.into_iter().find(|name| head.headers.contains_key(*name)) {
         Some(name) => Err(Error::Invalid(format!(

@@ -120,13 +120,6 @@ fn routes_of(binding: &Binding) -> &Routes {
     binding.routes.as_ref().expect("the node lists only bindings with routes")
 }
 
-/// Whether a body consists of fields `NAME=VALUE`. A form escapes the quotes in its names, so JSON never
-/// does.
-fn has_only_fields(body: &[u8]) -> bool {
-    let mut fields = body.trim_ascii().split(|byte| *byte == b'&').filter(|field| !field.is_empty());
-    fields.all(|field| field.iter().find(|byte| b"=\"".contains(byte)) == Some(&b'='))
-}
-
 /// Lets a token follow the application's own word as it follows `Bearer`.
 fn accept_token_prefix(head: &mut Parts, prefix: &str) {
     let parts = header_text(head, "authorization").and_then(|text| text.trim().split_once(' '));
@@ -253,11 +246,10 @@ impl Admitted<'_> {
                 arguments.add_path(name, word).map_err(Error::Invalid)?;
             }
         }
-        arguments.add_query(parameters.into_pairs()).map_err(Error::Invalid)?;
+        arguments.add_query(parameters.into_pairs(), route.method == "GET").map_err(Error::Invalid)?;
         let mut sent_bytes = 0;
         if route.method == "GET" {
             self.check_no_body(body, "put the arguments into the query string").await?;
-            arguments.add_unticked();
         } else {
             let bytes = self.read_body(body, limit).await?;
             sent_bytes = bytes.len();
@@ -268,8 +260,9 @@ impl Admitted<'_> {
 
     fn add_body(&self, arguments: &mut RouteArguments, route: &Route, body: &[u8]) -> Result<(), Problem> {
         let content_type = header_text(self.head, "content-type").unwrap_or_default().to_ascii_lowercase();
-        // `curl -d` calls any body a form.
-        let is_form = content_type.starts_with("application/x-www-form-urlencoded") && has_only_fields(body);
+        // `curl -d` calls any body a form, but a form would have escaped the brace.
+        let is_form = content_type.starts_with("application/x-www-form-urlencoded")
+            && !body.trim_ascii().starts_with(b"{");
         let added = if !route.body.is_empty() {
             arguments.add_body(&route.body, body)
         } else if content_type.starts_with("multipart/") {
