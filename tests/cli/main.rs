@@ -89,7 +89,7 @@ fn the_tour_works_and_a_killed_node_has_everything() {
         list.iter().map(|machine| machine["name"].as_str().expect("a name").to_string()).collect()
     };
     assert_eq!(names(node.run(["machine", "list", "--json"])), ["kv", "notes", "sum"]);
-    assert_eq!(node.run(["machine", "delete", "notes"]).code, 0);
+    assert_eq!(node.run(["machine", "delete", "notes", "--yes"]).code, 0);
     assert_eq!(names(node.run(["machine", "list", "--json"])), ["kv", "sum"]);
     node.run(["machine", "show", "notes"]).failed(1, &["notes"]);
     assert!(node.run(["module", "show", &digest]).ok().contains("notes.component.wasm"));
@@ -200,7 +200,7 @@ fn everything_is_json_with_json() {
     assert_eq!(node.run(["kv", "get", "a", "--json"]).json()["kvs"][0]["mod_revision"], 2);
     assert_eq!(node.run(["kv", "del", "a", "--json"]).json(), json!({ "revision": 3, "deleted": 1 }));
     assert_eq!(node.run(["kv", "compact", "3", "--json"]).json()["compacted"], 3);
-    assert_eq!(node.run(["machine", "delete", "kv", "--json"]).json(), json!({ "deleted": "kv" }));
+    assert_eq!(node.run(["machine", "delete", "kv", "--yes", "--json"]).json(), json!({ "deleted": "kv" }));
     assert_eq!(sessions::reason(&node.run(["kv", "get", "a", "--json"])), "NOT_FOUND");
 }
 

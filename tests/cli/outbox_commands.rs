@@ -315,13 +315,13 @@ fn a_restore_brings_destinations_back_and_names_paused_outboxes_as_a_recovery_do
     node.run(["backup", &path("all")]).ok();
     node.run(["backup", &path("one"), "--machine", "kv"]).ok();
 
-    for line in ["destination remove pay", "machine delete kv", "machine delete a"] {
+    for line in ["destination remove pay", "machine delete kv --yes", "machine delete a --yes"] {
         run(&node, line).ok();
     }
     assert_eq!(node.run(["restore", &path("one"), "--json"]).json()["destinations"], 0);
     let copy = node.run(["restore", &path("all"), "--machine", "a", "--as", "copy", "--json"]).json();
     assert_eq!((&copy["destinations"], &copy["paused_outboxes"]), (&json!(0), &json!(["copy"])));
-    run(&node, "machine delete kv").ok();
+    run(&node, "machine delete kv --yes").ok();
     set_destination(&node, "mail", &["--timeout", "7s"]).ok();
     let restored = node.run(["restore", &path("all"), "--keep-history"]);
     assert_has(restored.ok(), &["destinations: 1", "of a is paused", "statehouse outbox resume a"]);
@@ -356,7 +356,7 @@ fn the_outboxes_of_many_restored_machines_are_resumed_at_once_as_far_as_the_user
     let location = node.directory().join("backups").to_str().expect("text").to_owned();
     node.run(["backup", &location]).ok();
     for name in names.iter().map(String::as_str).chain(["kv"]) {
-        node.run(["machine", "delete", name]).ok();
+        node.run(["machine", "delete", name, "--yes"]).ok();
     }
     let restored = node.run(["restore", &location]);
     assert_has(restored.ok(), &["each of 12 machines is paused", "statehouse outbox resume --all"]);

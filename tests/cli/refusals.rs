@@ -101,7 +101,7 @@ fn unknown_and_taken_and_ill_formed_names() {
     node.run(["machine", "create", "x", "--module", &unknown]).failed(1, &[&unknown]);
     node.run(["module", "show", &unknown]).failed(1, &[&unknown]);
     node.run(["module", "show", "abc"]).failed(2, &["abc", "64 hexadecimal digits"]);
-    node.run(["machine", "delete", "nobody"]).failed(1, &["nobody"]);
+    node.run(["machine", "delete", "nobody", "--yes"]).failed(1, &["nobody"]);
     node.run(["apply", "nobody", "x"]).failed(1, &["nobody"]);
     node.run(["query", "nobody", "x"]).failed(1, &["nobody"]);
     node.run(["apply", "k", "@/nowhere/x"]).failed(1, &["/nowhere/x"]);

@@ -225,6 +225,7 @@ fn deleting_a_machine_asks_only_on_a_terminal() {
     assert!(code == Some(1) && shown.contains("typo") && !shown.contains("[y/N]"), "{shown:?}");
     let forced = Terminal::start(&mut node.command(["machine", "delete", "forced", "--yes"]));
     assert_eq!(forced.end(), (Some(0), String::new()));
-    node.run(["machine", "delete", "scripted"]).ok();
+    node.run(["machine", "delete", "scripted"]).failed(1, &["was not deleted", "--yes"]);
+    node.run(["machine", "delete", "scripted", "--yes"]).ok();
     assert_eq!(node.run(["machine", "list", "--json"]).ok(), "[]");
 }

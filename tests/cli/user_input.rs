@@ -211,7 +211,7 @@ fn a_new_cluster_has_a_key_value_machine_that_stays_deleted() {
     node.run(["kv", "put", "colour", "green"]).ok();
     node.run(create).failed(1, &["\"kv\" already"]);
     assert_eq!(node.run(["kv", "get", "colour"]).ok(), "green");
-    node.run(["machine", "delete", "kv"]).ok();
+    node.run(["machine", "delete", "kv", "--yes"]).ok();
     node.kill();
     let node = begin(&[]);
     let command = "`statehouse machine create kv --module builtin:kv`";

@@ -139,7 +139,7 @@ fn rights_end_where_they_were_granted_to() {
     as_team(&["machine", "create", "other", "--module", "builtin:kv"])
         .failed(1, &["manage the machine \"other\""]);
     as_team(&["kv", "--machine", "team-kv", "put", "x", "1"]).ok();
-    as_team(&["machine", "delete", "kv"]).failed(1, &["the user \"team\" has no role"]);
+    as_team(&["machine", "delete", "kv", "--yes"]).failed(1, &["the user \"team\" has no role"]);
     as_team(&["kv", "put", "team/a", "1"]).ok();
     for refused in [
         &["kv", "put", "other", "1"][..],

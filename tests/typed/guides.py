@@ -95,7 +95,7 @@ def move_large_queue(node: Node, folder: Path, first: Path, second: Path) -> Non
     node.kill()
     node.start()
     node.run("backup", backups, "--machine", name)
-    node.run("machine", "delete", name)
+    node.run("machine", "delete", name, "--yes")
     node.run("restore", backups, "--machine", name)
     for number in range(JOB_COUNT):
         assert node.run("apply", name, "pop") == job(number), f"job {number} of {name} has changed"

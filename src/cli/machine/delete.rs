@@ -14,7 +14,7 @@ use crate::error::Error;
 /// Delete a machine with its state and history; its module is kept
 #[derive(Debug, Args)]
 #[command(after_help = "Names the timers, messages, webhooks and idempotency keys that are discarded. Asks \
-        first if standard input and standard error are a terminal.\n\nExamples:\n  \
+        first on a terminal; a script needs --yes.\n\nExamples:\n  \
         statehouse machine delete notes --dry-run\n  \
         statehouse machine delete notes --yes")]
 pub struct DeleteCommand {
@@ -64,6 +64,11 @@ impl DeleteCommand {
         if asks {
             let question = format!("Delete the machine {name:?} with all its state and history?");
             anyhow::ensure!(confirm(&question)?, "the machine {name:?} was not deleted");
+        } else {
+            anyhow::ensure!(
+                self.yes,
+                "the machine {name:?} was not deleted: confirm on a terminal, or give --yes"
+            );
         }
         client.delete_machine(name).await?;
         global.print_if_json(result)

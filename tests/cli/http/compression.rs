@@ -84,7 +84,7 @@ fn a_stream_with_a_large_answer_is_one_gzip_file_whose_messages_arrive_at_once()
             });
             assert!(has_arrived && received.len() < 30_000, "{request}");
         }
-        node.run(["machine", "delete", "bank"]).ok();
+        node.run(["machine", "delete", "bank", "--yes"]).ok();
         received.extend(std::iter::from_fn(|| stream.chunk()).flatten());
         assert_has(&String::from_utf8(gunzip(&received)).unwrap(), &["event: problem"]);
     }

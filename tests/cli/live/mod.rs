@@ -121,7 +121,7 @@ async fn a_stream_resumes_with_its_changes_and_starts_anew_on_another_machine() 
     let resumed = subscriber.open(&node.client).await.unwrap();
     assert_eq!((resumed.answers.len(), resumed.answers[0].call, resumed.is_reset), (1, 1, false));
 
-    node.run(["machine", "delete", "m"]).ok();
+    node.run(["machine", "delete", "m", "--yes"]).ok();
     assert!(matches!(subscriber.end().await, Error::NotFound(_)));
     let node = node.with_machine("m", &component("notes"));
     subscriber.request.min_index = 1_000;

@@ -58,7 +58,7 @@ fn raised_limits_survive_a_crash_an_export_and_a_backup() {
     run_with(&mut node.command(["machine", "import", "copy", "-"]), exported.ok().as_bytes()).ok();
     has_limits(&node, "copy");
     node.run(["backup", &path("backups")]).ok();
-    node.run(["machine", "delete", "m"]).ok();
+    node.run(["machine", "delete", "m", "--yes"]).ok();
     node.run(["restore", &path("backups"), "--machine", "m"]).ok();
     has_limits(&node, "m");
 

@@ -133,7 +133,7 @@ fn a_recovery_and_a_restore_with_a_wrong_clock_expire_no_key() {
         assert_has(node.run(["machine", "show", "sum"]).ok(), &["\nkept      "]);
     };
     assert_young();
-    node.run(["machine", "delete", "sum"]).ok();
+    node.run(["machine", "delete", "sum", "--yes"]).ok();
     node.run(["restore", &location, "--machine", "sum"]).ok();
     assert_young();
 }

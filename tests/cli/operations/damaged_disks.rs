@@ -226,7 +226,7 @@ fn a_single_node_finds_damage_by_itself_keeps_the_last_copy_and_names_the_way_ba
     assert!(file.exists());
     node.run(["restore", &location, "--machine", "kv", "--as", "beside"]).ok();
 
-    node.run(["machine", "delete", "kv"]).ok();
+    node.run(["machine", "delete", "kv", "--yes"]).ok();
     wait_healed(&node, "beside", &data);
     node.run(["restore", &location, "--machine", "kv"]).ok();
     assert_whole(&node);
@@ -417,7 +417,7 @@ fn calls_name_the_damage_of_all_replicas_and_its_remedy_works() {
         node.run(["kv", "get", "k0"]).failed(1, &advice);
         node.run(["lease", "grant", "--ttl", "1m"]).failed(1, &advice);
     }
-    three.node(0).run(["machine", "delete", "kv"]).ok();
+    three.node(0).run(["machine", "delete", "kv", "--yes"]).ok();
     three.node(0).run(["restore", &location, "--machine", "kv"]).ok();
     assert_whole(three.node(1));
 }
@@ -445,7 +445,7 @@ fn the_last_commands_of_a_damaged_only_replica_are_archived_and_restored() {
     let node = start(root.path(), "a", &["--backup", &location, "--archive-log"]);
     node.run(["kv", "get", "last"]).failed(1, &["is damaged"]);
     wait_covered(&location, &moment());
-    node.run(["machine", "delete", "kv"]).ok();
+    node.run(["machine", "delete", "kv", "--yes"]).ok();
     node.run(["restore", &location, "--machine", "kv"]).ok();
     assert_whole(&node);
     assert_eq!(node.run(["kv", "get", "last"]).ok(), "1");

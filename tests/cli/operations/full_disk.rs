@@ -66,7 +66,7 @@ fn a_node_starts_on_a_disk_without_a_free_byte_and_deletes_a_machine() {
     node.run(["kv", "put", "k", "v"]).failed(1, &["is full", "storage.disk_free_bytes_min"]);
     node.run(["machine", "create", "more", "--module", "builtin:kv"]).failed(1, &["is full"]);
     assert_eq!(node.run(["kv", "--machine", "large", "get", "k7"]).stdout, value(7));
-    node.run(["machine", "delete", "large"]).ok();
+    node.run(["machine", "delete", "large", "--yes"]).ok();
     WAIT.until("puts are accepted", || node.run(["kv", "put", "k", "v"]).code == 0);
     WAIT.until("the reserve is back", || root.path().join("a/reserve").exists());
 }

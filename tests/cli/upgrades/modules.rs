@@ -90,7 +90,7 @@ fn only_administrators_delete_modules_and_the_audit_log_names_them() {
     let module = push(&node, node.directory(), "counter", 0);
     node.run(["machine", "create", "kv", "--module", "builtin:kv"]).ok();
     let kv = node.run(["machine", "show", "kv", "--json"]).json()["module"].as_str().unwrap().to_owned();
-    node.run(["machine", "delete", "kv"]).ok();
+    node.run(["machine", "delete", "kv", "--yes"]).ok();
     node.run(["module", "delete", &kv]).failed(1, &["it is built in"]);
 
     let root = enable(&node);

@@ -37,7 +37,7 @@ fn the_log_records_changes_and_denials_with_their_users() {
     node.run(["kv", "get", "a"]).failed(1, &[]);
     run_as(&node, &ann, &["kv", "get", "a"]).failed(1, &[]);
     run_as(&node, &ann, &["kv", "get", "b"]).failed(1, &[]);
-    as_root(&["machine", "delete", "kv"]);
+    as_root(&["machine", "delete", "kv", "--yes"]);
 
     let text = node.audit_log();
     assert!(!text.contains("secret") && !text.contains("horse") && !text.contains("\"a\""), "{text}");

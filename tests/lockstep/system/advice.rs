@@ -53,7 +53,8 @@ fn complete(command: &str, machines: &[&str], node: &str) -> Vec<String> {
         _ => command.replace("NODE", node),
     };
     // The operator confirms each question.
-    let asks = command.starts_with("machine rewind") && !command.contains("--yes");
+    let asks = ["machine rewind", "machine delete"].iter().any(|it| command.starts_with(it))
+        && !command.contains("--yes");
     let command = if asks { format!("{command} --yes") } else { command };
     match command.contains("NAME") {
         true => machines.iter().map(|machine| command.replace("NAME", machine)).collect(),
@@ -70,7 +71,7 @@ fn the_first_alternative_is_completed_with_the_named_machines() {
     );
     assert_eq!(
         advised("x, y are cut, or lost: run `statehouse machine delete NAME`, or `statehouse recover`"),
-        ["machine delete x", "machine delete y"]
+        ["machine delete x --yes", "machine delete y --yes"]
     );
     assert!(advised("cannot reach n1: start it, or `statehouse member remove` it").is_empty());
 }

@@ -76,7 +76,7 @@ pub fn revoke_right(system: &mut System) {
     let stalled = choose_voter(system);
     let sound = system.cluster.running().into_iter().find(|&node| node != stalled).expect("three run");
     check_revoked_right(&system.cluster, sound, stalled);
-    system.operator.run_unless(&format!("machine delete {MACHINE}"), &["NOT_FOUND"]);
+    system.operator.run_unless(&format!("machine delete {MACHINE} --yes"), &["NOT_FOUND"]);
 }
 
 /// No node is better than the leader, so none gives up its leaderships.

@@ -181,7 +181,7 @@ impl Trial<'_> {
         }
         drop(self.witnesses);
         for machine in self.machines {
-            self.system.operator.run_unless(&format!("machine delete {machine}"), &["NOT_FOUND"]);
+            self.system.operator.run_unless(&format!("machine delete {machine} --yes"), &["NOT_FOUND"]);
         }
     }
 }

@@ -204,7 +204,7 @@ pub fn flip_on_small_disks(system: &mut System, nodes: Nodes, content: Content) 
     }
     drill.check();
     drill.system.operator.run(&format!("machine verify {BALLAST}"));
-    drill.system.operator.run_unless(&format!("machine delete {BALLAST}"), &["NOT_FOUND"]);
+    drill.system.operator.run_unless(&format!("machine delete {BALLAST} --yes"), &["NOT_FOUND"]);
     drill.restart("", |_| disks.into_iter().for_each(SmallDisk::keep_files));
     drill.end();
 }

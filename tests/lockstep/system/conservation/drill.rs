@@ -291,7 +291,7 @@ impl Drill<'_> {
     /// the next audit finds each key that these machines have forgotten.
     pub fn end(self) {
         let Drill { system, mark, .. } = self;
-        system.operator.run_unless(&format!("machine delete {VAULT}"), &["NOT_FOUND"]);
+        system.operator.run_unless(&format!("machine delete {VAULT} --yes"), &["NOT_FOUND"]);
         system.audit();
         MACHINES.iter().for_each(|machine| system.customers.repeat_since(&mark, machine));
     }
