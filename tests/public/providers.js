@@ -194,6 +194,16 @@ function standard(scheme, version) {
   };
 }
 
+/** Draws a new `webhook-id` for each attempt, as Supabase Auth does. */
+function supabase() {
+  const sender = standard("supabase", "v1,");
+  return {
+    ...sender,
+    body: (id) => json({ metadata: { uuid: id } }),
+    sign: (event) => sender.sign({ ...event, id: crypto.randomUUID() }),
+  };
+}
+
 const gitlabToken = {
   scheme: "gitlab",
   makeKey: shared(() => random("hex")),
@@ -235,6 +245,6 @@ export const senders = {
   },
   gitlab: standard("gitlab", ""),
   "gitlab-token": gitlabToken,
-  supabase: standard("supabase", "v1,"),
+  supabase: supabase(),
   github,
 };

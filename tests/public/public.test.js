@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import * as fs from "node:fs";
+import * as http from "node:http";
 import { after, before, it } from "node:test";
 
 import { browser, duplicate, faults, listen, require, visit } from "../auction/browser.js";
@@ -15,6 +16,7 @@ const FILE = `
 machines.desk.module = "${root}/guests/desk/desk.component.wasm"
 roles.all = { anonymous = true, grants = { right = "call", machine = "desk", functions = "*" } }
 site = { path = "web", immutable = "assets" }
+routes."PUT /api/notes" = "note"
 [hooks]
 standard = { command = "receive", scheme = "standard", secret.env = "SECRET" }
 stripe = { command = "receive", scheme = "stripe", secret.env = "SECRET" }
@@ -157,6 +159,27 @@ it("passes a large command or token through nginx, and the node's refusal of a l
   assert.equal(await page.evaluate(reasonForToken, 16_000), "UNAUTHENTICATED");
   await broadcast([page], "proxied");
   await page.context().close();
+});
+
+it("runs a PUT once although nginx repeats it after a lost response", async () => {
+  let attempts = 0;
+  const { port } = await listen((request, response) => {
+    const { method, url, headers } = request;
+    const forwarded = http.request(`http://${nodes[0].public}${url}`, { method, headers }, (answer) => {
+      if (++attempts === 1) return request.socket.destroy();
+      answer.pipe(response.writeHead(answer.statusCode, answer.headers));
+    });
+    request.pipe(forwarded);
+  });
+  const origin = await startNginx((text) =>
+    text.replace(/server [\d.:]+;/g, `server 127.0.0.1:${port};`).replace(" ssl http2", ""),
+  );
+
+  const body = JSON.stringify({ text: "put once" });
+  const response = await fetch(`${origin.replace("https", "http")}/api/notes`, { method: "PUT", body });
+  assert.deepEqual([response.status, attempts], [200, 2]);
+  const calls = await (await fetch(`http://${nodes[0].public}/v1/machines/desk/calls`)).json();
+  assert.equal(calls.filter((call) => call.includes("put once")).length, 1);
 });
 
 it(`keeps ${TABS} tabs live behind nginx, through a deployment and the loss of a node`, async () => {
