@@ -50,7 +50,7 @@ fn the_budget_follows_the_limit_and_a_compilation_keeps_to_it() {
     let node = start_limited(root, 200);
     let doctor = || node.run(["doctor"]).text().to_string();
     SOON.until("the machine cannot be opened", || doctor().contains("cannot open large"));
-    assert_has(doctor(), &["give the node more memory"]);
+    assert_has(&doctor(), &["give the node more memory"]);
     assert!(!doctor().contains("reseed"));
     resize(&node, root, 1_024);
     SOON.until("the machine opens without a restart", || node.run(["apply", "large", "x"]).code == 0);
