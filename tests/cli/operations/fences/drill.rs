@@ -9,8 +9,8 @@
 
 use std::fs;
 
+use super::FENCED;
 use super::rivals::{Rivals, archiving, cluster_id};
-use super::{FENCED, sum};
 use crate::harness::random::Random;
 use crate::operations::archive::{moment, wait_covered};
 use crate::operations::*;
@@ -50,8 +50,8 @@ struct Drill {
     node: Option<Node>,
     /// The number of clusters so far, with the copies.
     clusters: usize,
-    /// The acknowledged commands that crashes have kept out of the archive.
-    lost: usize,
+    /// The clusters that may lack the last commands of a predecessor that has crashed.
+    may_forget: Vec<String>,
 }
 
 impl Drill {
@@ -79,8 +79,7 @@ impl Drill {
     }
 
     fn accept_loss(&mut self) {
-        let acknowledged = self.rivals.acknowledged_count();
-        self.lost = acknowledged.saturating_sub(sum(self.node.as_ref().unwrap()));
+        self.may_forget.push(self.serving().name);
     }
 
     fn lose_volume(&mut self) {
@@ -91,6 +90,7 @@ impl Drill {
         fs::rename(&data_dir, &unmounted).unwrap();
         run_with(&mut self.rivals.serve(&site.name, &site.options()), b"").failed(1, &["mount its volume"]);
 
+        fs::remove_dir_all(&data_dir).unwrap();
         fs::rename(&unmounted, &data_dir).unwrap();
         self.node = Some(self.start(&self.serving()));
     }
@@ -153,8 +153,14 @@ impl Drill {
 
         self.rivals.wait_serving(&serving.name);
         self.rivals.assert_turns(&Vec::from_iter(self.succession.iter().map(|site| site.name.as_str())));
-        let acknowledged = self.rivals.acknowledged_count();
-        assert!(sum(node) + self.lost >= acknowledged);
+        let mut forgetful = self.rivals.forgetful();
+        for name in &self.may_forget {
+            // Only when it takes over.
+            if let Some(at) = forgetful.iter().position(|it| it == name) {
+                forgetful.remove(at);
+            }
+        }
+        assert_eq!(forgetful, [""; 0]);
 
         let cluster = cluster_id(node);
         WAIT.until("the cluster has a backup", || {
@@ -173,7 +179,8 @@ fn one_cluster_at_a_time_continues_the_history() {
 
     let (rivals, node) = Rivals::new();
     let first = Site { name: "first".into(), location: rivals.location.clone(), followed: None };
-    let mut drill = Drill { rivals, succession: vec![first], node: Some(node), clusters: 1, lost: 0 };
+    let mut drill =
+        Drill { rivals, succession: vec![first], node: Some(node), clusters: 1, may_forget: Vec::new() };
     let mut random = Random::new(seed);
     for _ in 0..rounds {
         let mut steps = STEPS;

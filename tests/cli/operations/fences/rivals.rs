@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::sync::{Arc, Mutex};
 
-use statehouse::Client;
+use statehouse::{Client, Outcome};
 
 use crate::operations::archive::{moment, wait_covered};
 use crate::operations::*;
@@ -16,9 +16,15 @@ pub struct Rivals {
     /// The location of the first cluster.
     pub location: String,
     addresses: Mutex<BTreeMap<String, String>>,
-    /// The cluster of each acknowledged command, in the order of the answers.
-    acknowledged: Arc<Mutex<Vec<String>>>,
+    /// In the order of the answers.
+    acknowledged: Arc<Mutex<Vec<Acknowledgement>>>,
     clients: tokio::runtime::Runtime,
+}
+
+struct Acknowledgement {
+    cluster: String,
+    /// The sum after the command.
+    sum: u64,
 }
 
 /// The options of a node that archives its log in `location`.
@@ -105,7 +111,7 @@ impl Rivals {
     /// Waits until a cluster has acknowledged some more commands.
     #[track_caller]
     pub fn wait_serving(&self, name: &str) {
-        let count = || self.acknowledged.lock().unwrap().iter().filter(|it| **it == name).count();
+        let count = || self.acknowledged.lock().unwrap().iter().filter(|it| it.cluster == name).count();
         let before = count();
         WAIT.until("the cluster acknowledges commands", || count() >= before + 5);
     }
@@ -113,18 +119,27 @@ impl Rivals {
     /// Checks that these clusters have acknowledged commands one after another, and no others have.
     #[track_caller]
     pub fn assert_turns(&self, names: &[&str]) {
-        let mut turns = self.acknowledged.lock().unwrap().clone();
+        let mut turns = Vec::from_iter(self.acknowledged.lock().unwrap().iter().map(|it| it.cluster.clone()));
         turns.dedup();
         assert_eq!(turns, names);
     }
+
+    /// The clusters that have lacked an acknowledged command, so that the sum has not risen.
+    pub fn forgetful(&self) -> Vec<String> {
+        let acknowledged = self.acknowledged.lock().unwrap();
+        let falls = acknowledged.windows(2).filter(|pair| pair[1].sum <= pair[0].sum);
+        falls.map(|pair| pair[1].cluster.clone()).collect()
+    }
 }
 
-async fn keep_adding(name: String, address: String, acknowledged: Arc<Mutex<Vec<String>>>) {
+async fn keep_adding(name: String, address: String, acknowledged: Arc<Mutex<Vec<Acknowledgement>>>) {
     loop {
         // A new client does not wait before it connects again.
         let client = Client::new([address.as_str()]).unwrap().with_timeout(Duration::from_secs(2));
-        if client.apply("sum", "1").await.is_ok() {
-            acknowledged.lock().unwrap().push(name.clone());
+        if let Ok(applied) = client.apply("sum", "1").await {
+            let Outcome::Ok(answer) = applied.outcome else { panic!("{applied:?}") };
+            let sum = str::from_utf8(&answer).unwrap().parse().unwrap();
+            acknowledged.lock().unwrap().push(Acknowledgement { cluster: name.clone(), sum });
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

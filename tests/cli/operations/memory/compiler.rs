@@ -29,12 +29,16 @@ fn resize(node: &Node, root: &Path, mib: u64) {
     SOON.until("the budget follows the limit", || metric(node, "memory_budget_bytes") == mib * MIB);
 }
 
+fn large_module(root: &Path, letter: &str) -> String {
+    let data = format!("(data \"{}\")", letter.repeat(60 << 20));
+    write_file(root, &format!("{letter}.wasm"), stored(&guest_text(&data, "(call $ok)", "(call $ok)")))
+}
+
 #[test]
 fn the_budget_follows_the_limit_and_a_compilation_keeps_to_it() {
     let root = directory();
     let root = root.path();
-    let data = format!("(data \"{}\")", "x".repeat(60 << 20));
-    let module = write_file(root, "large.wasm", stored(&guest_text(&data, "(call $ok)", "(call $ok)")));
+    let module = large_module(root, "x");
     let node = start_limited(root, 1_024);
 
     resize(&node, root, 200);
@@ -59,6 +63,7 @@ fn the_budget_follows_the_limit_and_a_compilation_keeps_to_it() {
     // A budget that the operator has set does not keep a machine from opening.
     fs::remove_dir_all(root.join("data/modules/compiled")).unwrap();
     let mut command = serve_command(&root.join("data"));
-    let node = Node::start(command.env_remove(compiler::VARIABLE).args(["--memory", "128MiB"]));
+    let node = Node::start(command.env_remove(compiler::VARIABLE).args(["--memory", "256MiB"]));
     SOON.until("the machine opens", || node.run(["apply", "large", "x"]).code == 0);
+    node.run(["module", "push", &large_module(root, "y")]).failed(1, &["budget of 256 MiB"]);
 }
