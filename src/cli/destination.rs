@@ -101,7 +101,7 @@ pub struct SetDestination {
     /// Try requests again after these statuses, instead of 408, 425, 429 and 500 to 599
     #[arg(long, value_name = "STATUS,...", requires = "allow", value_delimiter = ',')]
     retry: Vec<u32>,
-    /// Whether the service heeds the header Idempotency-Key; with false, POST and PATCH are sent at most once
+    /// Whether the service heeds the header Idempotency-Key; only with true are POST and PATCH repeated
     #[arg(long, value_name = "true|false", requires = "allow")]
     idempotency_keys: Option<bool>,
     /// Let a segment of a request's path contain slashes, which are sent as %2F
@@ -198,10 +198,7 @@ impl SetDestination {
             Some(parts) => Masking::stated(parts.into_iter().filter(|part| !part.is_empty())),
             None => Masking::implied(headers[self.header.len()..].iter().map(|it| it.name.as_str())),
         };
-        let mut notes = Vec::from_iter(masking_note(&masking, "--mask"));
-        notes.extend(rules.as_ref().and_then(RequestRules::repetition_warning).map(|finding| {
-            format!("warning: the destination {finding}: add --idempotency-keys true or false")
-        }));
+        let notes = Vec::from_iter(masking_note(&masking, "--mask"));
         let options = DestinationOptions { rules, masking: Some(masking), oauth: self.oauth.read()? };
         let request = v1::SetDestinationRequest {
             name: self.name,
@@ -348,7 +345,7 @@ fn list(global: &Global, destinations: &[ListedDestination]) -> anyhow::Result<(
         return Ok(output::json(&destinations.iter().map(object).collect::<Value>())?);
     }
     let allowed = |rules: &RequestRules| {
-        let note = if rules.idempotency_keys == Some(false) { " (POST and PATCH at most once)" } else { "" };
+        let note = if rules.sends_any_once() { " (POST and PATCH at most once)" } else { "" };
         rules.allow.join(", ") + note
     };
     let row = |(DestinationOptions { rules, .. }, destination): &ListedDestination| {

@@ -218,6 +218,12 @@ impl ClusterVersion {
     /// From this one on, every node obeys the fence that a promotion writes into a backup location.
     #[doc(hidden)]
     pub const FENCES: ClusterVersion = ClusterVersion(12);
+    /// From this one on, the keys of webhooks and requests derive from the command that has caused them.
+    #[doc(hidden)]
+    pub const LINEAGES: ClusterVersion = ClusterVersion(12);
+    /// From this one on, settings that leave a risk open count as the safe choice.
+    #[doc(hidden)]
+    pub const SAFE_DEFAULTS: ClusterVersion = ClusterVersion(12);
     /// The newest one that this build supports.
     pub const NEWEST: ClusterVersion = ClusterVersion(12);
 

@@ -80,7 +80,7 @@ def check_request(node: Node, machine: str, module: str) -> None:
     with HTTPServer(("127.0.0.1", 0), Mirror) as server:
         threading.Thread(target=server.handle_request, daemon=True).start()
         url = f"http://127.0.0.1:{server.server_port}/v1"
-        node.run("destination", "set", "billing", url, "--machine", machine, "--allow", "POST /charges/*")
+        node.run("destination", "set", "billing", url, "--machine", machine, "--allow", "POST /charges/*", "--idempotency-keys=true")
         assert send(f"{base}/apply", '{"charge":{"id":"é &*~","ms":"600000"}}') == '"1"'
         while not (notes := json.loads(send(f"{base}/query", '{"noted":{}}'))) and time.monotonic() < deadline:
             time.sleep(0.05)

@@ -401,10 +401,7 @@ fn read_rules(item: &FileItem) -> Result<Option<RequestRules>, Usage> {
         encoded_slashes: item.optional("encoded_slashes", FileItem::flag)?.unwrap_or(false),
     };
     if let Some(retry) = item.get("retry").filter(|_| rules.retry.is_empty()) {
-        return Err(retry.error(
-            "list at least one status, such as 429. To send POST at most once, write \
-            `idempotency_keys = false`",
-        ));
+        return Err(retry.error("list at least one status, such as 429, or leave `retry` out"));
     }
     if rules == RequestRules::default() && item.get("allow").is_none() {
         return Ok(None);

@@ -379,7 +379,7 @@ impl AccessPlanner<'_> {
             (present.retry != wanted.retry)
                 .then(|| format!("retry: {:?}, was {:?}", wanted.retry, present.retry)),
         );
-        let is_idle = |code: &&u32| !wanted.repeats_single(**code as u16) && wanted.sends_once("POST");
+        let is_idle = |code: &&u32| !wanted.repeats_single(**code as u16) && wanted.sends_any_once();
         plan.warnings.extend(wanted.retry.iter().find(is_idle).map(|code| {
             format!(
                 "the destination {name} repeats no POST or PATCH after {code}, which may have had an effect"
@@ -389,16 +389,9 @@ impl AccessPlanner<'_> {
             (present.encoded_slashes != wanted.encoded_slashes).then(|| "new encoded_slashes".into()),
         );
         if present.idempotency_keys != wanted.idempotency_keys {
-            let how = if wanted.idempotency_keys == Some(false) {
-                "are sent at most once"
-            } else {
-                "may be repeated"
-            };
+            let how = if wanted.sends_once("POST") { "are sent at most once" } else { "may be repeated" };
             details.push(format!("POST and PATCH {how}"));
         }
-        plan.warnings.extend(wanted.repetition_warning().map(|finding| {
-            format!("the destination {name} {finding}: set `idempotency_keys` to true or false")
-        }));
         (!wanted.allow.is_empty()).then_some(wanted)
     }
 

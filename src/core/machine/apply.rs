@@ -25,7 +25,7 @@ use super::input_records::{self, Cost, InputRun};
 use super::isolation::Isolation;
 use super::leak_check::LeakCheck;
 use super::lease::LeaseCounts;
-use super::outbox::DeferredWork;
+use super::outbox::{DeferredWork, Lineage};
 use super::outcome::{Context, HostCode, Outcome, OutcomeAt};
 use super::overlay::{Overlay, Write};
 use super::principal::Principal;
@@ -399,6 +399,7 @@ impl<'a> BatchRun<'a> {
         call_state.set_user(operation.input_principal());
         let quota = quota.copied().unwrap_or_default();
         call_state.set_quota(quota);
+        call_state.set_lineage(Lineage::of_operation(operation));
         if let Some(editor) = table_editor::editor_of(&operation.user) {
             call_state.set_owner(Some(&Owner { user: editor.to_owned(), quota }));
         }

@@ -19,7 +19,7 @@ use crate::machine::guest::QueryView;
 use crate::machine::isolation::{ISOLATION_ROW, InstanceRule};
 use crate::machine::lease::{self, Lease, LeaseCounts};
 use crate::machine::observation::{Observation, QUESTION_PREFIX};
-use crate::machine::outbox::Origin;
+use crate::machine::outbox::{Lineage, Origin};
 use crate::machine::outcome::Context;
 use crate::machine::overlay::{Overlay, Write};
 use crate::machine::principal::Principal;
@@ -128,6 +128,8 @@ enum Purpose {
 /// What a call has used of its limits.
 #[derive(Clone, Copy, Debug, Default)]
 struct Usage {
+    /// The entries of the outbox that have got a lineage.
+    entries: u32,
     write_bytes: usize,
     /// How many of the written bytes are those of events.
     event_bytes: usize,
@@ -177,6 +179,7 @@ struct CallData {
     part: QueryPart,
     observation: Option<Observation>,
     origin: Origin,
+    lineage: Option<Lineage>,
     owners: Owners,
     /// The cluster version whose rules apply to the batch.
     version: ClusterVersion,
@@ -287,6 +290,7 @@ impl CallState {
             part: QueryPart::First,
             observation: None,
             origin: Origin::Other,
+            lineage: None,
             owners: Owners::default(),
             version: ClusterVersion::FIRST,
             is_resident: false,
@@ -773,6 +777,23 @@ impl CallState {
 
     pub(super) fn set_origin(&mut self, origin: Origin) {
         self.0.origin = origin;
+    }
+
+    pub(super) fn set_lineage(&mut self, lineage: Option<Lineage>) {
+        self.0.lineage = lineage;
+    }
+
+    /// The lineage of the next entry that the current call adds to the outbox; empty if there is none.
+    pub(super) fn next_lineage(&mut self) -> Result<Bytes, Fault> {
+        let Some(lineage) = self.0.lineage else { return Ok(Bytes::new()) };
+        // Only a secret seed tells the keys of this machine from those of another cluster's.
+        if self.0.version < ClusterVersion::LINEAGES || self.random_key()?.is_none() {
+            return Ok(Bytes::new());
+        }
+
+        let position = self.0.usage.entries;
+        self.0.usage.entries += 1;
+        Ok(lineage.of_entry(position))
     }
 
     pub(super) fn time_ms(&self) -> u64 {

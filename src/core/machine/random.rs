@@ -59,6 +59,11 @@ impl SecretSeed {
         self.derive(b"query", index, user.as_bytes())
     }
 
+    /// The idempotency key of a webhook or request with this lineage. Nobody else can predict it.
+    pub fn outgoing_key(&self, lineage: &[u8]) -> [u8; 32] {
+        self.derive(b"outgo", 0, lineage)
+    }
+
     fn derive(&self, purpose: &[u8; 5], index: u64, detail: &[u8]) -> RandomKey {
         let mut hasher = blake3::Hasher::new_keyed(&self.0);
         hasher.update(purpose).update(&index.to_be_bytes()).update(detail).finalize().into()

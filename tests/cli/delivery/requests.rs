@@ -30,7 +30,10 @@ pub fn create_requester(node: &Node) {
     node.run(["machine", "create", "a", "--module", &component("requester"), "--timeout", "600"]).ok();
 }
 
+/// Sets a destination whose service heeds idempotency keys, unless the options say otherwise.
 pub fn allow(node: &Node, name: &str, url: &str, options: &[&str]) {
+    let is_stated = options.iter().any(|option| option.starts_with("--idempotency-keys"));
+    let options = [options, if is_stated { &[] } else { &["--idempotency-keys=true"] }].concat();
     let set = ["destination", "set", name, url, "--machine", "*", "--timeout", "5m", "--allow", "POST /"];
     assert_eq!(run_with(node.command(set).args(options), b"").ok(), "");
 }

@@ -15,10 +15,12 @@ use crate::upgrades::run;
 
 const ONCE: &str = "--idempotency-keys=false";
 
-/// With the default settings, a POST that got 500 arrived nine times.
 #[test]
-fn a_post_is_sent_once_to_a_service_that_ignores_keys() {
-    let (node, service) = start(&[ONCE, "--allow=PUT /"]);
+fn a_post_is_sent_once_unless_its_service_heeds_keys() {
+    let (node, service) = start(&[]);
+    let by_default =
+        ["destination", "set", "api", &service.url, "--machine=a", "--allow=POST /", "--allow=PUT /"];
+    assert_eq!(node.run(by_default).stderr, "");
     allow(&node, "busy", &service.url, &[ONCE, "--retry=429,500"]);
     assert_replies(
         &node,
@@ -38,8 +40,6 @@ fn a_post_is_sent_once_to_a_service_that_ignores_keys() {
     allow(&node, "hook", &service.url, &[ONCE]);
     apply(&node, "b", "call hook x");
     assert_has(&wait_rows(&node, "b", 1)[0], &["denied 0 the destination ignores idempotency keys"]);
-    let silent = node.run(["destination", "set", "b", &service.url, "--machine=a", "--allow=POST /"]);
-    assert_has(&silent.stderr, &["warning", "--idempotency-keys"]);
 }
 
 #[test]

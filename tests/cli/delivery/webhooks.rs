@@ -69,6 +69,41 @@ fn each_webhook_ends_once_whatever_its_receiver_does() {
 }
 
 #[test]
+fn a_command_that_is_repeated_after_a_restore_gives_its_webhooks_the_same_keys() {
+    let (root, receiver) = (directory(), Receiver::start(|_, _| Some(response(200, "", ""))));
+    let location = root.path().join("backups").display().to_string();
+    let first = one_node(&["a", "b"]);
+    open(&first, "pay", &receiver.url, "*");
+    first.run(["backup", &location]).ok();
+
+    // Returns the keys of the commands' webhooks, which come directly, by a timer and by a message.
+    let order = |node: &Node, key: &str| {
+        let before = receiver.requests().len();
+        let commands = ["times 2 post pay x", "after 10 post pay x", "send b post pay x"];
+        for (number, command) in commands.into_iter().enumerate() {
+            node.run(["apply", "a", command, "--idempotency-key", &format!("{key}-{number}")]).ok();
+        }
+        WAIT.until("the webhooks arrive", || receiver.requests().len() == before + 4);
+        BTreeSet::from_iter(receiver.requests()[before..].iter().map(|it| it.headers["webhook-id"].clone()))
+    };
+    let lost = order(&first, "k2");
+    assert_eq!(lost.len(), 4);
+    first.kill();
+
+    let restored = Node::temporary(&[]);
+    restored.run(["restore", &location]).ok();
+    for machine in ["a", "b"] {
+        restored.run(["outbox", "resume", machine]).ok();
+    }
+    assert!(order(&restored, "k3").is_disjoint(&lost));
+    assert_eq!(order(&restored, "k2"), lost);
+
+    let unrelated = one_node(&["a", "b"]);
+    open(&unrelated, "pay", &receiver.url, "*");
+    assert!(order(&unrelated, "k2").is_disjoint(&lost));
+}
+
+#[test]
 fn a_webhook_goes_over_https_only_to_a_trusted_certificate() {
     let root = directory();
     let identity = |_| rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();

@@ -155,8 +155,7 @@ impl<'a> Deployed<'a> {
             assert_eq!(self.run(line).ok(), "nothing to change", "{line}");
         }
         // Only the application's record shows that the schedule has left the file.
-        let file = read(self.folder, "statehouse.toml").replace("schedules.tick", "schedules.renamed");
-        std::fs::write(self.folder.join("statehouse.toml"), file).unwrap();
+        edit_file(self.folder, "schedules.tick", "schedules.renamed");
         let refused = self.run("deploy");
         assert_eq!(refused.code, 1, "{}", refused.text());
         assert_has(&format!("{}{}", refused.text(), refused.stderr), &["schedule tick", "--unlisted"]);
@@ -174,6 +173,11 @@ impl<'a> Deployed<'a> {
 
 fn read(folder: &Path, file: &str) -> String {
     std::fs::read_to_string(folder.join(file)).expect("a file of the release").trim().to_owned()
+}
+
+fn edit_file(folder: &Path, old: &str, new: &str) {
+    std::fs::write(folder.join("statehouse.toml"), read(folder, "statehouse.toml").replace(old, new))
+        .unwrap();
 }
 
 fn folders() -> Vec<TempDir> {
@@ -202,7 +206,11 @@ fn a_backup_restores_an_application() {
     for folder in folders() {
         let billing = listen_as_billing();
         let restored = Deployed::start(folder.path(), "restored", Some("restore backup --data-dir restored"));
-        restored.run("outbox resume requester").ok();
+        // The new cluster has version 12, and would not send a POST that the lost history may have sent.
+        edit_file(folder.path(), "allow = [", "idempotency_keys = true\nallow = [");
+        for line in ["deploy", "deploy --env staging", "outbox resume requester"] {
+            restored.run(line).ok();
+        }
         restored.check(billing);
     }
 }

@@ -42,7 +42,7 @@ pub struct RequestRules {
     /// The statuses after which a request is tried again; empty for the default.
     #[prost(uint32, repeated, tag = "4")]
     pub retry: Vec<u32>,
-    /// Whether the service heeds idempotency keys. Unless this is false, any request may be repeated.
+    /// Whether the service heeds idempotency keys. Unless this is true, POST and PATCH are sent at most once.
     #[prost(bool, optional, tag = "5")]
     pub idempotency_keys: Option<bool>,
     /// Whether a segment may contain slashes, which are sent as `%2F`.
@@ -58,7 +58,7 @@ impl RequestRules {
 
     /// Whether requests with this method are sent at most once.
     pub fn sends_once(&self, method: &str) -> bool {
-        self.idempotency_keys == Some(false) && UNREPEATABLE_METHODS.contains(&method)
+        self.idempotency_keys != Some(true) && UNREPEATABLE_METHODS.contains(&method)
     }
 
     /// Whether such a request is sent again after a status: one that the operator has listed, and that says
@@ -67,15 +67,9 @@ impl RequestRules {
         is_refusal(code) && self.retry.contains(&code.into())
     }
 
-    /// The warning for rules that leave open whether a repetition does harm.
-    pub fn repetition_warning(&self) -> Option<String> {
-        let mut methods = self.allow.iter().filter_map(|rule| Some(split_rule(rule)?.0));
-        let method =
-            methods.find(|it| self.idempotency_keys.is_none() && UNREPEATABLE_METHODS.contains(it))?;
-        Some(format!(
-            "allows {method}, which is repeated after a timeout or a 5xx, and does not say whether its \
-             service heeds idempotency keys"
-        ))
+    /// Whether the rules allow a request that is sent at most once.
+    pub fn sends_any_once(&self) -> bool {
+        self.allow.iter().filter_map(|rule| split_rule(rule)).any(|(method, _)| self.sends_once(method))
     }
 
     pub fn response_bytes_max(&self) -> usize {
@@ -143,7 +137,7 @@ impl DestinationBounds<'_> {
         let Some(request) = request else {
             let why = match self.rules {
                 Some(_) if !self.is_signed => "takes only requests: give it a secret for webhooks",
-                Some(rules) if rules.sends_once("POST") => {
+                Some(rules) if rules.idempotency_keys == Some(false) => {
                     "ignores idempotency keys, and a webhook may arrive twice: send a request instead"
                 }
                 _ => return Ok(()),

@@ -115,7 +115,8 @@ impl CallState {
         }
         self.charge_write(entry.bytes() as usize)?;
         let (created_ms, owner) = (self.time_ms(), self.owner());
-        Ok(Ok(self.outbox().insert(Entry { created_ms, owner, ..entry })?))
+        let lineage = self.next_lineage()?;
+        Ok(Ok(self.outbox().insert(Entry { created_ms, owner, lineage, ..entry })?))
     }
 
     fn outbox(&mut self) -> Outbox<'_> {

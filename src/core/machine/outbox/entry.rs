@@ -103,6 +103,9 @@ pub struct Entry {
     /// For a request: the last response, if the request is tried again after it.
     #[prost(message, optional, boxed, tag = "35")]
     pub last_response: Option<Box<Receipt>>,
+    /// Empty unless a command with a key has caused it: see `lineage`. From cluster version 12 on.
+    #[prost(bytes = "bytes", tag = "36")]
+    pub lineage: Bytes,
 }
 
 impl Entry {

@@ -15,6 +15,7 @@ use prost::Message;
 use super::accounts::{LogPoint, counts_as_applied};
 use super::calls::Origin;
 use super::entry::{Entry, Kind, Receipt, Receipts, Status};
+use super::lineage::Lineage;
 use super::numbers::NumberSet;
 use super::rows::{self, Due};
 use super::{PAYLOAD_BYTES_MAX, user_of};
@@ -68,6 +69,10 @@ pub struct Delivery {
     #[prost(btree_map = "uint64, fixed64", tag = "8")]
     #[doc(hidden)]
     pub culprits: BTreeMap<u64, u64>,
+    /// The lineages of the messages that have one, by their ids.
+    #[prost(btree_map = "uint64, bytes", tag = "9")]
+    #[doc(hidden)]
+    pub lineages: BTreeMap<u64, Vec<u8>>,
 }
 
 /// One message of a delivery.
@@ -155,6 +160,9 @@ impl Delivery {
             if culprit != Culprit::TRUSTED {
                 delivery.culprits.insert(entry.id, culprit.0);
             }
+            if !entry.lineage.is_empty() {
+                delivery.lineages.insert(entry.id, entry.lineage.to_vec());
+            }
             delivery.numbers.push(entry.number);
             delivery.messages.push(Envelope { id: entry.id, command: entry.payload, wants_answer });
         }
@@ -222,7 +230,10 @@ impl BatchRun<'_> {
         }
         self.tally.culprit = delivery.culprits.get(&message.id).copied().map_or(Culprit::TRUSTED, Culprit);
         let origin = Origin::Machine(environment::local(&delivery.sender).to_owned());
-        let receipt = self.command_from(Source::Message, origin, message.id, message.command.clone())?;
+        let sent = delivery.lineages.get(&message.id).and_then(|field| Lineage::read(field));
+        let lineage = sent.map(|lineage| lineage.at_receiver(&delivery.sender));
+        let receipt =
+            self.command_from(Source::Message, origin, lineage, message.id, message.command.clone())?;
         Ok(match receipt.status() {
             Status::Answered if !message.wants_answer => Receipt { body: Bytes::new(), ..receipt },
             Status::Answered if receipt.body.len() > PAYLOAD_BYTES_MAX => Receipt::new(

@@ -13,6 +13,7 @@
 //! - `calls`: the contract's interface `messages`; `rewind`: follows the machine's time back
 //! - `request`: makes a webhook a request, with a deadline; `bounds`: the requests that a destination allows
 //! - `steps`: the operations that fire timers, end messages and webhooks, and serve operators
+//! - `lineage`: identifies an entry by the command that has caused it
 //! - `lost_steps`: sets the timers of indexes and migrations again after an import
 //! - `budget`: limits their work in a batch; `ticks`: reports repeating timers that are refused
 //! - `inbox`: the receiver's side of messages; `chain`: counts messages that cause each other
@@ -25,6 +26,7 @@ mod calls;
 mod chain;
 mod entry;
 mod inbox;
+mod lineage;
 mod lost_steps;
 mod numbers;
 mod request;
@@ -41,6 +43,7 @@ pub use self::chain::hops_after;
 pub use self::entry::{Entry, Kind, Lane, Receipt, Receipts, Status};
 pub use self::inbox::Delivery;
 pub use self::inbox::{Envelope, Inbox};
+pub(super) use self::lineage::Lineage;
 pub use self::numbers::NumberSet;
 pub use self::request::{Field, HttpRequest, HttpResponse};
 pub use self::rows::Summary;

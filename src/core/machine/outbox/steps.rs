@@ -7,6 +7,7 @@ use prost::Message;
 use super::accounts::LogPoint;
 use super::calls::Origin;
 use super::entry::{Entry, Kind, Receipt, Receipts, Status};
+use super::lineage::Lineage;
 use super::rows::{self, Outbox};
 use super::ticks::Ticks;
 use crate::error::Fault;
@@ -255,7 +256,9 @@ impl BatchRun<'_> {
             None => (Source::Timer, Origin::Timer(entry.id)),
         };
         self.charge_owner_of(entry);
-        let receipt = self.command_from(source, origin, entry.id, entry.payload.clone())?;
+        // The ticks of a repeating timer would all have the same one.
+        let lineage = if entry.interval_ms == 0 { Lineage::read(&entry.lineage) } else { None };
+        let receipt = self.command_from(source, origin, lineage, entry.id, entry.payload.clone())?;
         if entry.attempts == 0 && receipt.status() == Status::Failed && is_limit(&receipt.body) {
             let owner =
                 entry.owner.as_ref().map(|owner| format!(" of {}", shown(&owner.user))).unwrap_or_default();
@@ -273,14 +276,17 @@ impl BatchRun<'_> {
         &mut self,
         source: Source,
         origin: Origin,
+        lineage: Option<Lineage>,
         id: u64,
         command: Bytes,
     ) -> Result<Receipt, Abort> {
         self.call_state().set_origin(origin);
+        self.call_state().set_lineage(lineage);
         let command_bytes = command.len();
         let outcome = self.unattended_input(source, Input::Command(command))?;
         self.count_deferred(command_bytes, &outcome);
         self.call_state().set_origin(Origin::Other);
+        self.call_state().set_lineage(None);
         Ok(match outcome {
             Outcome::Ok(answer) => Receipt::new(id, Status::Answered, answer),
             Outcome::Refused(refusal) => {
@@ -439,6 +445,7 @@ fn reply_to(sent: &Entry, mut receipt: Receipt) -> Option<Entry> {
         created_ms: sent.created_ms,
         receipt: Some(receipt),
         owner: sent.owner.clone(),
+        lineage: sent.lineage.clone(),
         ..Entry::default()
     })
 }

@@ -31,6 +31,7 @@ pub(super) struct Dispatch<'a> {
     /// Its key against duplicates.
     pub id: &'a str,
     pub token: Option<&'a AccessToken>,
+    pub is_sent_once: bool,
 }
 
 /// The result of one request.
@@ -84,10 +85,6 @@ impl Dispatch<'_> {
     pub fn rules(&self) -> Option<&RequestRules> {
         self.destination.rules.as_ref().filter(|_| self.entry.request.is_some())
     }
-
-    pub fn is_sent_once(&self) -> bool {
-        self.rules().zip(self.entry.request.as_ref()).is_some_and(|(rules, it)| rules.sends_once(&it.method))
-    }
 }
 
 impl Attempt {
@@ -113,8 +110,8 @@ impl Clients {
     }
 
     pub async fn send(&self, sent: &Dispatch<'_>, clock: &ClusterClock) -> Attempt {
-        let Dispatch { destination, entry, id, token } = *sent;
-        let client = if sent.is_sent_once() { &self.single } else { &self.pooled }.of(&destination.url);
+        let Dispatch { destination, entry, id, token, is_sent_once } = *sent;
+        let client = if is_sent_once { &self.single } else { &self.pooled }.of(&destination.url);
         let mut builder = match entry.request.as_deref().map(|request| route(destination, request)) {
             None => client.post(&destination.url),
             Some(Some((method, url))) => client.request(method, url),

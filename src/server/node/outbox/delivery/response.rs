@@ -89,7 +89,7 @@ fn is_retried(response: &Response, sent: &Dispatch, asks_for_pause: bool) -> boo
     }
     let advice =
         SHOULD_RETRY_HEADERS.into_iter().find_map(|name| header(response.headers(), name)?.parse().ok());
-    if sent.is_sent_once() {
+    if sent.is_sent_once {
         return rules.repeats_single(code.as_u16()) && advice != Some(false);
     }
     let by_status = || rules.retries(code.as_u16()) || rules.retry.is_empty() && asks_for_pause;

@@ -20,6 +20,7 @@ use crate::id::ClusterVersion;
 use crate::machine::outbox::{
     self, Due, Entry, Kind, Lane, Postponement, RESPONSE_BYTES_MAX, Receipt, Receipts, Status, Step,
 };
+use crate::machine::random::SecretSeed;
 use crate::node::background;
 use crate::time;
 
@@ -106,10 +107,10 @@ impl Deliveries {
         let mut is_in_doubt = may_have_arrived(sender, entry);
         let attempt = match &token {
             Ok(token) => {
-                let sent =
-                    Dispatch { destination, entry, id: &webhook_id(sender, entry), token: token.as_ref() };
-                // This node may not have learned yet of the setting under which another has made its claim.
-                if sent.is_sent_once() || entry.claim != 0 {
+                let id = webhook_id(sender, entry)?;
+                let is_sent_once = self.sends_once(destination, entry);
+                let sent = Dispatch { destination, entry, id: &id, token: token.as_ref(), is_sent_once };
+                if is_sent_once {
                     match self.claim(sender, entry).await? {
                         // No earlier attempt has had a claim, whichever node has led.
                         Claimed::Won(token) => (claim, is_in_doubt) = (token, false),
@@ -137,6 +138,16 @@ impl Deliveries {
         let keeps_response = has_version && has_room_for_response(sender);
         let facts = AttemptFacts { is_in_doubt, claim, keeps_response };
         Ok(Some(requests::step_after(attempt, entry, request, facts)))
+    }
+
+    /// Whether an entry is a request that must arrive at most once.
+    fn sends_once(&self, destination: &Destination, entry: &Entry) -> bool {
+        let (Some(rules), Some(request)) = (&destination.rules, &entry.request) else { return false };
+        // Nodes of 0.6.0 repeat a POST unless the destination forbids that.
+        let is_agreed = rules.idempotency_keys.is_some()
+            || self.catalog.load().version() >= ClusterVersion::SAFE_DEFAULTS;
+        // This node may not have learned yet of the setting under which another has made its claim.
+        is_agreed && rules.sends_once(&request.method) || entry.claim != 0
     }
 
     /// The step that ends a webhook whose destination does not exist, or does not admit it or its machine.
@@ -271,9 +282,17 @@ pub(super) fn settle(receipt: Receipt) -> Step {
     Step::Settle(Receipts::from(vec![receipt]))
 }
 
-/// The key against duplicates. It is the same in every attempt, also after a restore. The time tells apart
-/// the entries of different clusters.
-fn webhook_id(sender: &Sender, entry: &Entry) -> String {
-    let parts = [sender.record.seed_group().0, entry.created_ms, entry.id].map(u64::to_be_bytes);
-    format!("msg_{}", hex::encode(&blake3::hash(parts.as_flattened()).as_bytes()[..16]))
+/// The key against duplicates. It is the same in every attempt, also after a restore.
+fn webhook_id(sender: &Sender, entry: &Entry) -> Result<String, Error> {
+    let seed =
+        if entry.lineage.is_empty() { None } else { SecretSeed::read(&*sender.replica.read_state().view)? };
+    let key = match seed {
+        Some(seed) => seed.outgoing_key(&entry.lineage),
+        None => {
+            // The time tells apart the entries of different clusters.
+            let parts = [sender.record.seed_group().0, entry.created_ms, entry.id].map(u64::to_be_bytes);
+            blake3::hash(parts.as_flattened()).into()
+        }
+    };
+    Ok(format!("msg_{}", hex::encode(&key[..16])))
 }
