@@ -20,7 +20,7 @@ routes."PUT /api/notes" = "note"
 [hooks]
 standard = { command = "receive", scheme = "standard", secret.env = "SECRET" }
 stripe = { command = "receive", scheme = "stripe", secret.env = "SECRET" }
-github = { command = "receive", scheme = "hmac", secret.env = "SECRET", headers = "X-GitHub-Event" }
+github = { command = "receive", scheme = "hmac", id = "{body_sha256}", secret.env = "SECRET", headers = "X-GitHub-Event" }
 `;
 
 const nodes = [];

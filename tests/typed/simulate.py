@@ -301,7 +301,7 @@ def check_kinds(work: Path) -> None:
     expect("hold", "", 2, "`m lease-ended` crashes")
     expect("ask", 'responses.rates = ["1.5", "closed"]', 2, "response 2")
     expect("unlock", 'examples = ["m unlock sesame"]\nusers.dora.roles = ["staff"]', 1, "as dora")
-    hook = '[hooks.bank]\ncommand = "report"\nscheme = "hmac"\nsecret = { env = "UNSET" }'
+    hook = '[hooks.bank]\ncommand = "report"\nscheme = "standard"\nsecret = { env = "UNSET" }'
     events = 'examples = ["m report sent", "m report returned"]\n'
     expect("report", events + hook, 2, '1 call m report body="returned"', 'body="sent" as hook:bank')
     expect("sweep", '[schedules.daily]\ncommand = "sweep"\ncron = "0 3 * * *"', 2, "2 schedule daily")

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use statehouse_internal_client::access::Binding;
-use statehouse_internal_client::access::v1::{Schedule, SignatureScheme, Site, SiteHeader};
+use statehouse_internal_client::access::v1::{Schedule, Site, SiteHeader};
 use statehouse_internal_server::bindings::{self, Calendar, site};
 
 use super::item::FileItem;
@@ -169,12 +169,6 @@ impl BindingSpec {
 }
 
 fn warnings_about(binding: &Binding) -> Vec<String> {
-    if binding.hook.as_ref().is_some_and(|hook| hook.scheme() == SignatureScheme::Hmac) {
-        let warning = "events with equal bodies count as one, so only the first runs. Name the sender's \
-                       `scheme`, or its `id`, as in id = \"{header.X-Delivery-Id}\". To keep this, write id \
-                       = \"{body_sha256}\"";
-        return vec![warning.into()];
-    }
     binding.schedule.as_ref().and_then(|it| bindings::check_meaning(&it.cron).ok()).unwrap_or_default()
 }
 

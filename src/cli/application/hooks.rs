@@ -65,7 +65,17 @@ pub(super) fn read(item: &FileItem) -> Result<Hook, Usage> {
         // Stripe's secrets also begin with `whsec_`, but their text itself is the key.
         _ => item.list("secret", |it| it.secret().map(Bytes::from))?,
     };
-    let id = item.list("id", FileItem::text)?;
+    let mut id = item.list("id", FileItem::text)?;
+    if id.is_empty() && hook.scheme() == SignatureScheme::Hmac {
+        return Err(item.error(
+            "the scheme `hmac` needs the `id` that tells events apart, as in id = \
+             \"{header.X-Delivery-Id}\". Only if equal bodies are one event, write id = \"{body_sha256}\"",
+        ));
+    }
+    if rules_of(&hook).iter().all(|rule| rule.id == id) {
+        id.clear();
+    }
+
     // The hook's own responses come before those of its scheme.
     hook.responses.splice(0..0, read_responses(item)?);
     if !id.is_empty() || !hook.responses.is_empty() {

@@ -76,7 +76,8 @@ fn hex_hmac(bytes: &[u8]) -> String {
 #[test]
 fn only_signed_events_reach_the_log_and_each_succeeds_once() {
     let stripe = HOOK.replace("pay", "stripe").replace("standard", "stripe");
-    let raw = HOOK.replace("pay", "raw").replace("standard", "hmac").replace("receive", "receive-bytes");
+    let raw = HOOK.replace("pay", "raw").replace("standard", "hmac").replace("receive", "receive-bytes")
+        + "\nid = '{body_sha256}'\n";
     let (node, checkout) = (Node::audited(&PUBLIC), desk(&format!("{HOOK}{stripe}{raw}")));
     assert_eq!(
         checkout.steps(&node, ""),

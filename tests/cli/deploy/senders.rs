@@ -43,7 +43,7 @@ fn a_described_scheme_separates_events_with_one_body_and_answers_a_challenge() {
 
     checkout.edit("{time}|{body}", "{time}|{bdy}");
     checkout.deploy(&node, "").failed(2, &["hooks.pay", "unknown placeholder"]);
-    assert_has(&desk(&HOOK.replace("standard", "hmac")).deploy(&node, "--dry-run").stderr, &["equal bodies"]);
+    desk(&HOOK.replace("standard", "hmac")).deploy(&node, "").failed(2, &["hooks.pay", "needs the `id`"]);
 }
 
 #[test]

@@ -184,7 +184,17 @@ fn folders() -> Vec<TempDir> {
     let mut releases = later_releases();
     releases.retain(|release| !["0bf8cdc", "dc1bfd4", "f40e177"].iter().any(|old| release.ends_with(old)));
     assert!(!releases.is_empty(), "no release has a deployed application");
-    releases.iter().map(|release| extract(release, "deployed")).collect()
+    releases.iter().map(|release| with_upgrade_steps(extract(release, "deployed"))).collect()
+}
+
+/// Makes the changes of the file that the changelog asks for.
+fn with_upgrade_steps(folder: TempDir) -> TempDir {
+    edit_file(
+        folder.path(),
+        "scheme = \"hmac\"\nsecret",
+        "scheme = \"hmac\"\nid = \"{body_sha256}\"\nsecret",
+    );
+    folder
 }
 
 /// Waits until no other test uses [`BILLING`].
@@ -217,7 +227,7 @@ fn a_backup_restores_an_application() {
 
 #[test]
 fn a_standby_takes_over_an_application() {
-    let folder = data_of_version_10("deployed");
+    let folder = with_upgrade_steps(data_of_version_10("deployed"));
     let (_billing, wait) = (listen_as_billing(), Wait::up_to(Duration::from_secs(300)).every_ms(200));
     let first = Deployed::serve(folder.path(), "data", None, &["--backup=archive", "--archive-log"]);
     wait.until("the log is archived", || {

@@ -212,6 +212,7 @@ impl System {
                 machine = "{machine}"
                 command = "receive"
                 scheme = "hmac"
+                id = "{{body_sha256}}"
                 secret.file = "secret"
                 [schedules.{machine}]
                 machine = "{machine}"
