@@ -64,15 +64,10 @@ pub fn check_meaning(cron: &str) -> Result<Vec<String>, String> {
     if let [.., day, _, weekday] = fields[..] {
         let is_any = |field: &str| ["*", "?"].contains(&field);
         if !is_any(day) && !is_any(weekday) && !weekday.starts_with('+') {
-            let remedy = format!("For the days that match both, write `+{weekday}`");
-            if day.starts_with('*') || weekday.starts_with('*') {
-                return Err(format!(
-                    "programs differ in whether `{day}` and `{weekday}` must both match a day, or either. \
-                     {remedy}; for either, use two schedules"
-                ));
-            }
-            warnings
-                .push(format!("it runs on each day that matches either `{day}` or `{weekday}`. {remedy}"));
+            return Err(format!(
+                "it does not say whether `{day}` and `{weekday}` must both match a day, or either. For both, \
+                 write `+{weekday}`; for either, use two schedules"
+            ));
         }
     }
     Ok(warnings)
@@ -147,7 +142,7 @@ mod tests {
             ("0 9 1-7 * +SUN", Ok(0)),
             ("@daily", Ok(0)),
             ("*/45 0 */2 * *", Ok(2)),
-            ("0 9 1-7 * MON", Ok(1)),
+            ("0 9 1-7 * MON", Err("`+MON`")),
             ("*/90 * * * *", Err("every 90 minutes")),
             ("5,*/90 * * * * *", Err("every 90 seconds")),
             ("0 */36 * * *", Err("every 36 hours")),

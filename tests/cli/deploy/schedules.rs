@@ -81,7 +81,7 @@ fn a_plan_refuses_a_misleading_expression_and_too_many_schedules_before_its_firs
     for (cron, why) in [
         ("*/90 * * * *", "does not mean every 90 minutes"),
         ("0 */36 * * *", "every 36 hours"),
-        ("0 9 1-7 * */7", "programs differ"),
+        ("0 9 1-7 * MON", "must both match a day, or either"),
         ("* 2 25-31 3 +SUN", "never occurs again"),
     ] {
         desk(&TICKS.replace("* * * * * *", cron)).deploy(&node, "").failed(2, &["schedules.tick.cron", why]);
