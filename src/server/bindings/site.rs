@@ -59,9 +59,15 @@ pub fn is_immutable(site: &Site, path: &str) -> bool {
         .any(|folder| path.strip_prefix(folder.as_str()).is_some_and(|it| it.starts_with('/')))
 }
 
-/// Whether a file is in the site, or has left it only recently.
+/// Whether a file is in the site, or has left it only recently and may be a part of an open tab's program.
 pub fn is_served(site: &Site, file: &SiteFile, now_ms: u64) -> bool {
-    file.retired_ms == 0 || (site.keep_ms > 0 && now_ms < file.retired_ms.saturating_add(site.keep_ms))
+    if file.retired_ms == 0 {
+        return true;
+    }
+
+    let is_code = [".js", ".mjs", ".css", ".wasm"].iter().any(|ending| file.path.ends_with(ending));
+    let is_recent = site.keep_ms > 0 && now_ms < file.retired_ms.saturating_add(site.keep_ms);
+    is_recent && (is_code || is_immutable(site, &file.path))
 }
 
 /// The way in which a site answers a path.

@@ -177,6 +177,25 @@ fn a_rollback_says_that_the_site_stays() {
 }
 
 #[test]
+fn a_removed_file_is_gone_unless_it_is_code_or_immutable() {
+    let (node, checkout) = (Node::temporary(&PUBLIC), desk(SITE));
+    let files = [("customers.csv", 404), ("lazy.js", 200), ("assets/logo-1f.png", 200)];
+    build(&checkout, 1);
+    for (path, _) in files {
+        checkout.write(&format!("web/{path}"), "former");
+    }
+    checkout.deploy(&node, "").ok();
+
+    for (path, _) in files {
+        std::fs::remove_file(checkout.path(&format!("web/{path}"))).unwrap();
+    }
+    checkout.deploy(&node, "").ok();
+    for (path, status) in files {
+        assert_eq!(get(&node, &format!("/{path}"), &[]).status, status, "{path}");
+    }
+}
+
+#[test]
 fn a_page_from_one_node_finds_its_script_at_all_others_during_and_after_deployments() {
     let (three, checkout) = (ThreeNodes::start_empty(&PUBLIC), desk(SITE));
     let publish = |version: usize| {
