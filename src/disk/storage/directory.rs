@@ -14,6 +14,7 @@
 //! D/snapshots/   snapshots of machines
 //! D/reserve      space that is freed when the disk is full (see `space`)
 //! D/hold         for how long this release has run, while the cluster's version is held
+//! D/archive      the location in which the node has seen the archive of its cluster
 //! D/log-holds    the archivers for which the node keeps its logs
 //! D/standby      what a standby has copied from another cluster; from format 9 on
 //! D/ties         the machines whose replicas differ without a majority; from format 9 on
@@ -51,6 +52,7 @@ const FORMAT_MAX: u32 = 10;
 /// The oldest format that this version reads. Opening such a directory raises it to [`FORMAT`].
 const FORMAT_MIN: u32 = 2;
 
+const ARCHIVE_FILE: &str = "archive";
 const FOUNDING_FILE: &str = "founding";
 const HOLD_FILE: &str = "hold";
 const IDENTITY_FILE: &str = "identity";
@@ -468,6 +470,19 @@ impl Directory {
         remove_if_there(&self.root.join(HOLD_FILE))
             .and_then(|()| sync_directory(&self.root))
             .map_err(io_error(&self.root, "removing its hold"))
+    }
+
+    /// Reads the location that [`write_archive`](Self::write_archive) has stored, if there is one.
+    #[doc(hidden)]
+    pub fn read_archive(&self) -> Result<Option<String>, DirectoryError> {
+        checksummed_file::read(&self.root, ARCHIVE_FILE, "reading the location of its archive")
+    }
+
+    /// Stores the line that names a location with backups, durably. Earlier releases ignore the file.
+    #[doc(hidden)]
+    pub fn write_archive(&self, line: &str) -> Result<(), DirectoryError> {
+        checksummed_file::write(&self.root, ARCHIVE_FILE, line)
+            .map_err(io_error(&self.root, "writing the location of its archive"))
     }
 
     /// Reads the line that [`write_log_holds`](Self::write_log_holds) has stored, if there is one.

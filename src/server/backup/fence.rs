@@ -14,7 +14,7 @@ use crate::messages::backup::{Fence, FenceStatus};
 use crate::time::Clock;
 
 /// Pause between two looks at the claims.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// A cluster counts as stopped if it shows no sign of life for this long. One that knows fences answers after
 /// its next look, and any other extends its archive every five seconds.
 pub(crate) const SILENCE: Duration = Duration::from_secs(7);

@@ -235,6 +235,9 @@ impl ArchiveReader {
                 return Ok(Some(backup));
             }
         }
+        if let Some((_, why)) = self.repository.lost_manifests(&listed).await?.pop() {
+            return Err(why);
+        }
         incomplete.map(|()| None)
     }
 

@@ -436,12 +436,14 @@ impl<'a> RestorePlanner<'a> {
             && (index_max < u64::MAX || plan.end < least || self.has_entries_after(group, plan.end))
         {
             return Err(Error::NotFound(format!(
-                "the archived log of {:?} ends at index {} ({}), before the requested point: choose an \
-                 earlier one, or a backup with --id. {}",
+                "the archived log of {:?} ends at index {end} ({}), before the requested point: choose an \
+                 earlier one, or a backup with --id. {}. For that machine alone, --machine with --to-index \
+                 {end} restores all that is there, and `statehouse backup {} --verify` names missing files",
                 plan.saved.name,
-                plan.end,
                 timestamp(plan.time_ms),
-                self.covered_around(time_ms_max)
+                self.covered_around(time_ms_max).trim_end_matches('.'),
+                self.repository.location(),
+                end = plan.end,
             )));
         }
         Ok(plan)

@@ -53,6 +53,10 @@ impl Repository {
                     )));
                 }
             }
+            // Without its manifest, the coverage of the newest backup would count as damage.
+            let listed = self.objects.list("backups").await?;
+            let covered = self::ids(&listed, ".coverage").filter(|id| ids.iter().any(|named| named == id));
+            self.delete(covered.map(coverage_object).collect()).await?;
             self.delete(ids.iter().map(|id| manifest_object(id)).collect()).await?;
             self.delete_unused(0).await
         };

@@ -193,6 +193,11 @@ impl Repository {
         Ok(self.inventory().await?.backups)
     }
 
+    /// Whether there is any manifest. Reads none.
+    pub(crate) async fn has_backups(&self) -> Result<bool, Error> {
+        Ok(ids(&self.objects.list("backups").await?, ".manifest").next().is_some())
+    }
+
     /// Reads all manifests and their coverage. One that cannot be read does not affect the others.
     #[doc(hidden)]
     pub async fn inventory(&self) -> Result<Inventory, Error> {
@@ -210,6 +215,7 @@ impl Repository {
                 Err(why) => inventory.unreadable.push((id, why)),
             }
         }
+        inventory.unreadable.extend(self.lost_manifests(&listed).await?);
         inventory.backups.sort_by_key(|backup| backup.time_ms);
         for (id, read) in self.messages(covered, coverage_object, Coverage::decode).await {
             match read {
@@ -218,6 +224,33 @@ impl Repository {
             }
         }
         Ok(inventory)
+    }
+
+    /// The newest backups of which only the coverage is left, each with its error. Pruning leaves such a
+    /// coverage behind too, but never of the newest backup.
+    pub(super) async fn lost_manifests(
+        &self,
+        listed: &[(String, i64)],
+    ) -> Result<Vec<(String, Error)>, Error> {
+        let newest = ids(listed, ".manifest").max();
+        let mut lost = Vec::new();
+        for id in ids(listed, ".coverage").filter(|id| Some(*id) > newest) {
+            // A listing may miss an object that is written meanwhile.
+            let name = manifest_object(id);
+            match self.objects.get(&name).await {
+                Ok(_) => {}
+                Err(Error::NotFound(_)) => {
+                    let location = self.location();
+                    let why = format!(
+                        "{location}/{name} is missing: restore it from a copy, or give that backup up with \
+                         `statehouse backup {location} --delete {id}`"
+                    );
+                    lost.push((id.to_owned(), Error::NotFound(why)));
+                }
+                Err(why) => return Err(why),
+            }
+        }
+        Ok(lost)
     }
 
     /// Reads an object for each id. Leaves out those that were pruned since they were listed.

@@ -64,6 +64,11 @@ async fn without_coverage_a_hole_in_the_log_is_damage_unless_a_backup_ends_it() 
     fill(&repository, &[], &[(25, 26)]).await;
     let errors = repository.verify(&|_, _| ()).await.unwrap();
     assert!(errors.len() == 1 && errors[0].to_string().contains("after index 22"), "{errors:?}");
+
+    let (_directory, repository) = self::repository();
+    let later_release = Manifest { wall_ms: 10, archives_log: true, ..backup(1, 10) };
+    fill(&repository, &[later_release], &[(11, 12), (15, 16)]).await;
+    assert_eq!(repository.verify(&|_, _| ()).await.unwrap().len(), 1);
 }
 
 #[tokio::test]

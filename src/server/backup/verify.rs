@@ -98,8 +98,8 @@ impl Repository {
     }
 }
 
-/// Finds lost segments in the archives of release 0.2.0, which recorded no coverage: the segment after one
-/// continues neither another nor a saved state. Returns each cluster, group and name, with the last index
+/// Finds lost segments where no coverage names them, as in the archives of release 0.2.0: the segment after
+/// one continues neither another nor a saved state. Returns each cluster, group and name, with the last index
 /// before the hole.
 fn holes_without_coverage<'a>(
     inventory: &'a Inventory,
@@ -107,12 +107,14 @@ fn holes_without_coverage<'a>(
 ) -> Vec<(u64, u64, &'a str, u64)> {
     let (mut states, mut oldest) = (HashSet::new(), BTreeMap::new());
     for backup in &inventory.backups {
+        let lacks_coverage =
+            backup.wall_ms == 0 || backup.archives_log && !inventory.coverage.contains_key(&backup.id());
         for machine in &backup.machines {
             let Ok(applied_state) = machine.head() else { continue };
             states.insert((backup.cluster, machine.group, applied_state.index.0));
             // A backup of one machine counts only if there is no other: it may be older than the archive.
             let start =
-                (!backup.only.is_empty(), applied_state.index.0, backup.wall_ms == 0, machine.name.as_str());
+                (!backup.only.is_empty(), applied_state.index.0, lacks_coverage, machine.name.as_str());
             let known = oldest.entry((backup.cluster, machine.group)).or_insert(start);
             *known = start.min(*known);
         }

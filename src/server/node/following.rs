@@ -55,6 +55,8 @@ pub struct StandbyRecord {
 pub enum LocationUse {
     /// It looks for a fence in its own location.
     Watching,
+    /// At its start, it expects the backups that its own location has had.
+    Returning,
     /// It writes the fence into the location that it follows, or probes whether it could.
     Fencing,
     /// As a standby, it probes its own location.

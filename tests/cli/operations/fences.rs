@@ -166,6 +166,65 @@ fn a_fence_that_cannot_be_written_is_reported_early_and_is_written_later() {
 }
 
 #[test]
+fn a_promoted_node_puts_its_fence_back_and_reports_a_rival() {
+    let (rivals, first) = Rivals::new();
+    let standby = rivals.start("standby", &["--follow", &rivals.location]);
+    standby.run(["cluster", "promote"]).ok();
+    // The node puts back only a fence that it has seen.
+    let fence = || files(&rivals.location).into_iter().find(|it| it.ends_with(".promoted"));
+    let (path, content) = fence().map(|path| (path.clone(), fs::read(path).unwrap())).unwrap();
+    WAIT.until("a deleted fence is back", || {
+        fs::write(&path, &content).unwrap();
+        std::thread::sleep(Duration::from_secs(1));
+        fs::remove_file(&path).unwrap();
+        std::thread::sleep(Duration::from_secs(3));
+        fence().is_some()
+    });
+    standby.run(["doctor"]).ok();
+
+    first.run(["cluster", "unfence", "--yes"]).ok();
+    WAIT.until("doctor fails", || standby.run(["doctor"]).text().contains("both may take commands"));
+}
+
+#[test]
+fn a_node_that_returns_to_an_empty_location_warns_until_its_next_start() {
+    let (rivals, first) = Rivals::new();
+    let remembered = Path::new(&rivals.data_dir("first")).join("archive");
+    WAIT.until("the node has seen a backup", || remembered.exists());
+    first.stop();
+    fs::rename(&rivals.location, format!("{}-unmounted", rivals.location)).unwrap();
+
+    let first = rivals.start_archiving("first", &[]);
+    wait_covered(&rivals.location, &moment());
+    assert_has(first.run(["doctor"]).text(), &["may miss a fence: mount its volume"]);
+    first.stop();
+    assert!(!rivals.start_archiving("first", &[]).run(["doctor"]).text().contains("fence"));
+}
+
+#[test]
+fn neither_a_restore_nor_a_promotion_overlooks_a_missing_manifest() {
+    let (rivals, first) = Rivals::new();
+    let location = &rivals.location;
+    let following = ["--follow", location];
+    rivals.start("standby", &following).stop();
+    let first = first.with_machine("later", &component("counter"));
+    wait_covered(location, &moment());
+    first.stop();
+    let newest = manifests(location).into_iter().max().unwrap();
+    fs::remove_file(&newest).unwrap();
+
+    let missing = [".manifest is missing", "--delete"];
+    let verified = offline(&["backup", location, "--verify"]);
+    assert!(verified.code == 1 && format!("{verified:?}").contains("is missing"), "{verified:?}");
+    offline(&["restore", location, "--data-dir", &rivals.data_dir("restored")]).failed(1, &missing);
+    rivals.start("standby", &following).run(["cluster", "promote"]).failed(1, &missing);
+
+    let id = Path::new(&newest).file_stem().unwrap().to_str().unwrap();
+    offline(&["backup", location, "--delete", id, "--yes"]).ok();
+    offline(&["backup", location, "--verify"]).ok();
+}
+
+#[test]
 fn a_promotion_is_refused_while_a_cluster_that_holds_an_earlier_version_archives() {
     let root = directory();
     let location = path(root.path(), "archive");

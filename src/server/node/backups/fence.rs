@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use super::Backups;
 use super::follow::answered;
-use crate::backup::fence::FenceWatcher;
+use crate::backup::fence::{FenceWatcher, LOOK_INTERVAL};
 use crate::backup::{BackupEndpoint, FenceChange, Repository};
 use crate::catalog::Succession;
 use crate::error::Error;
 use crate::id::ClusterVersion;
 use crate::messages::backup::{Fence, FenceStatus};
+use crate::node::background;
 use crate::node::following::LocationUse;
 use crate::node::requester::Requester;
 
@@ -59,7 +60,8 @@ impl Backups {
         let on_sight = |fence: Option<Fence>| self.catalog.note_sighted_fence(fence);
         let look = async {
             answered(repository, repository.claims()).await?;
-            FenceWatcher::new(node, repository, &on_sight).look().await
+            FenceWatcher::new(node, repository, &on_sight).look().await?;
+            self.check_unemptied(repository).await
         };
 
         let why = match tokio::time::timeout(FIRST_LOOK_TIMEOUT, Box::pin(look)).await {
@@ -74,10 +76,49 @@ impl Backups {
         );
     }
 
-    /// Goes on obeying them until the node stops.
+    /// Warns until the next start if the location has lost the backups that it had. The real location, with
+    /// its fence, may be on a volume that is not mounted.
+    async fn check_unemptied(&self, repository: &Repository) -> Result<(), Error> {
+        let directory = self.directory.clone();
+        let known = background::blocking("reading a location", move || directory.read_archive()).await??;
+        if known == Some(archive_line(repository)) && !repository.has_backups().await? {
+            let problem = format!(
+                "{} had lost all backups when this node started, so the cluster may miss a fence: mount its \
+                 volume. If it was emptied on purpose, restart the node",
+                repository.location()
+            );
+            self.context.following.note_location(LocationUse::Returning, Some(problem));
+        }
+        Ok(())
+    }
+
+    /// Records the location for [`check_unemptied`](Self::check_unemptied), as soon as it has a backup.
+    async fn remember_archive(&self, repository: &Repository) {
+        // The watcher reports a location that does not answer.
+        while !repository.has_backups().await.unwrap_or(false) {
+            tokio::time::sleep(LOOK_INTERVAL).await;
+        }
+
+        let directory = self.directory.clone();
+        let line = archive_line(repository);
+        let write = move || directory.write_archive(&line).map_err(Error::from);
+        if let Err(why) =
+            background::blocking("writing a location", write).await.map_err(Error::from).flatten()
+        {
+            tracing::warn!(%why, "the next start cannot notice that the location was emptied");
+        }
+    }
+
+    /// Goes on obeying the claims until the node stops.
     pub async fn watch_fence(&self, node: &impl BackupEndpoint, repository: Arc<Repository>) {
         let on_sight = |fence: Option<Fence>| self.catalog.note_sighted_fence(fence);
         let report = |problem| self.context.following.note_location(LocationUse::Watching, problem);
-        match Box::pin(FenceWatcher::new(node, &repository, &on_sight).run(report)).await {}
+        let mut watcher = FenceWatcher::new(node, &repository, &on_sight);
+        tokio::join!(Box::pin(watcher.run(report)), self.remember_archive(&repository));
     }
+}
+
+/// A location's name on one line.
+fn archive_line(repository: &Repository) -> String {
+    repository.location().escape_debug().to_string()
 }

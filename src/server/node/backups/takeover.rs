@@ -27,6 +27,8 @@ const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(60);
 const CLOCK_MARGIN_MS: u64 = 1_000;
 /// Pause after a failed write of a probe or a fence.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause between two looks of a promoted node at its fence.
+const KEEP_INTERVAL: Duration = Duration::from_secs(2);
 /// Time between two probes that succeed.
 pub const PROBE_INTERVAL_MS: u64 = 600_000;
 
@@ -252,24 +254,55 @@ impl Backups {
         }
         following.note_location(LocationUse::Fencing, None);
 
+        let mut kept = KeptFence { claim: None, written: Clock::start() };
+        let mut has_failed = false;
         loop {
-            tokio::time::sleep(Duration::from_millis(RENEWAL_MS)).await;
-            if let Err(why) = self.renew_fence(&repository).await {
+            let result = self.keep_fence(&repository, &mut kept).await;
+            if !std::mem::replace(&mut has_failed, result.is_err())
+                && let Err(why) = result
+            {
                 tracing::warn!(%why, "cannot renew the first cluster's fence: remove --follow if it is gone");
             }
+            tokio::time::sleep(KEEP_INTERVAL).await;
         }
     }
 
-    /// Writes this node's fence again, unless another cluster has claimed the history since.
-    async fn renew_fence(&self, repository: &Repository) -> Result<(), Error> {
-        let followed = self.context.following.record().unwrap_or_default().cluster;
+    /// Writes this node's fence again if it is old or was deleted. Reports a cluster that has claimed the
+    /// history since.
+    async fn keep_fence(&self, repository: &Repository, kept: &mut KeptFence) -> Result<(), Error> {
+        let following = &self.context.following;
         let claims = repository.claims().await?;
-        let holder = claims.holder(claims.history_of(followed));
-        if holder.cluster == self.peers.cluster() {
-            repository.write_claim(holder).await?;
+        let history = claims.history_of(following.record().unwrap_or_default().cluster);
+        let own = claims.standing(history).filter(|claim| claim.cluster == self.peers.cluster()).max();
+        // A node that 0.6.0 has promoted has no claim, and must not stop a cluster beside which it has run.
+        kept.claim = own.or(kept.claim);
+        let Some(claim) = kept.claim else { return Ok(()) };
+
+        let holder = claims.holder(claim.history);
+        let problem = (holder.cluster != claim.cluster && holder.generation >= claim.generation).then(|| {
+            format!(
+                "the cluster {:016x} has claimed the history of this one in {}, so both may take commands: \
+                 stop one of them. If that one is stopped for good, start this node without --follow",
+                holder.cluster,
+                repository.location()
+            )
+        });
+        let is_due = own.is_none() || kept.written.now().monotonic_ms >= RENEWAL_MS;
+        let is_held = problem.is_none();
+        following.note_location(LocationUse::Fencing, problem);
+
+        if is_held && is_due {
+            repository.write_claim(claim).await?;
+            kept.written = Clock::start();
         }
         Ok(())
     }
+}
+
+/// The fence of a promoted node, once the node has seen it in the location.
+struct KeptFence {
+    claim: Option<Claim>,
+    written: Clock,
 }
 
 async fn write_fence(repository: &Repository, claim: Claim, before: &Claims) -> Result<(), Error> {

@@ -13,7 +13,8 @@ impl Health {
         if let Err(why) = self.catalog.check_unfenced() {
             return Some(Problem::Failure(why.to_string()));
         }
-        self.context.following.location_problem(LocationUse::Watching).map(Problem::Warning)
+        let problem = |location_use| self.context.following.location_problem(location_use);
+        problem(LocationUse::Returning).or_else(|| problem(LocationUse::Watching)).map(Problem::Warning)
     }
 
     pub fn standby_problems(&self) -> Vec<HealthCheck> {
