@@ -345,7 +345,7 @@ fn list(global: &Global, destinations: &[ListedDestination]) -> anyhow::Result<(
         return Ok(output::json(&destinations.iter().map(object).collect::<Value>())?);
     }
     let allowed = |rules: &RequestRules| {
-        let note = if rules.sends_any_once() { " (POST and PATCH at most once)" } else { "" };
+        let note = if rules.idempotency_keys == Some(true) { " (heeds idempotency keys)" } else { "" };
         rules.allow.join(", ") + note
     };
     let row = |(DestinationOptions { rules, .. }, destination): &ListedDestination| {

@@ -307,7 +307,8 @@ def check_kinds(work: Path) -> None:
     expect("sweep", '[schedules.daily]\ncommand = "sweep"\ncron = "0 3 * * *"', 2, "2 schedule daily")
     expect("fetch", "", 2, "from 1 cut", "SyntaxError")
     shop = 'stand_ins.shop.module = "old.wasm"\n'
-    expect("order", shop, 4, "2 deliver m to shop", "3 deliver m to shop", "POST /orders: 404")
+    keyed = '[destinations.shop]\nurl = "unused"\nmachines = "m"\nallow = "POST /**"\nidempotency_keys = true'
+    expect("order", shop + keyed, 4, "2 deliver m to shop", "3 deliver m to shop", "POST /orders: 404")
     expect("shop:ship", shop + hook, 3, "2 deliver shop to bank from 1.2", "`m report` crashes")
     spin_line = source[: source.index("const spin")].count("\n") + 1
     expect("spin", "", 1, "runs out of fuel", f"machine.js:{spin_line}")

@@ -19,7 +19,7 @@ use crate::machine::guest::QueryView;
 use crate::machine::isolation::{ISOLATION_ROW, InstanceRule};
 use crate::machine::lease::{self, Lease, LeaseCounts};
 use crate::machine::observation::{Observation, QUESTION_PREFIX};
-use crate::machine::outbox::{Lineage, Origin};
+use crate::machine::outbox::{Entry, Lineage, Origin};
 use crate::machine::outcome::Context;
 use crate::machine::overlay::{Overlay, Write};
 use crate::machine::principal::Principal;
@@ -784,7 +784,7 @@ impl CallState {
     }
 
     /// The lineage of the next entry that the current call adds to the outbox; empty if there is none.
-    pub(super) fn next_lineage(&mut self) -> Result<Bytes, Fault> {
+    pub(super) fn next_lineage(&mut self, entry: &Entry) -> Result<Bytes, Fault> {
         let Some(lineage) = self.0.lineage else { return Ok(Bytes::new()) };
         // Only a secret seed tells the keys of this machine from those of another cluster's.
         if self.0.version < ClusterVersion::LINEAGES || self.random_key()?.is_none() {
@@ -793,7 +793,7 @@ impl CallState {
 
         let position = self.0.usage.entries;
         self.0.usage.entries += 1;
-        Ok(lineage.of_entry(position))
+        Ok(lineage.of_entry(position, entry))
     }
 
     pub(super) fn time_ms(&self) -> u64 {

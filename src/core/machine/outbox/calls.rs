@@ -115,7 +115,7 @@ impl CallState {
         }
         self.charge_write(entry.bytes() as usize)?;
         let (created_ms, owner) = (self.time_ms(), self.owner());
-        let lineage = self.next_lineage()?;
+        let lineage = self.next_lineage(&entry)?;
         Ok(Ok(self.outbox().insert(Entry { created_ms, owner, lineage, ..entry })?))
     }
 

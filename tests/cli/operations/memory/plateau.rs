@@ -60,7 +60,7 @@ fn median(samples: &[BTreeMap<String, u64>], part: &str) -> u64 {
 fn steady_commands_reach_a_plateau() {
     let length = Duration::from_mins(setting("PLATEAU_MINUTES", 60).into());
     let interval = Duration::from_secs(1) * CLIENTS / setting("PLATEAU_RATE", 3_000);
-    let three = ThreeNodes::start_empty(&["--memory", "256MiB"]);
+    let three = ThreeNodes::start_empty(&["--memory", "256MiB", "--http", "127.0.0.1:0"]);
     three.create("bank", &component("bank"));
     let [ttl, age] =
         ["idempotency_ttl", "history_age"].map(|name| format!("{name}={}s", length.as_secs() / 10));
