@@ -232,16 +232,22 @@ fn an_insecure_node_still_demands_the_certificates_of_its_operator_from_nodes() 
 fn without_users_no_method_takes_a_grpc_call_past_the_check_of_its_client() {
     let node = Node::temporary(&["--etcd", "127.0.0.1:0"]);
     let empty_message = format!("@{}", write_file(node.directory(), "message", [0; 5]));
-    let status = |address: &str, method: &str, path: &str| {
-        let options = ["--http2-prior-knowledge", "-i", "-X", method, "--data-binary", &empty_message];
+    let status = |address: &str, method: &str, path: &str, body: &[&str]| {
+        let options = ["--http2-prior-knowledge", "-i", "-X", method];
         let headers = ["-H", "content-type: application/grpc", "-H", "x-forwarded-for: 192.0.2.7"];
-        let done = curl(&[&options[..], &headers, &[&format!("http://{address}/{path}")]].concat());
+        let done = curl(&[&options[..], body, &headers, &[&format!("http://{address}/{path}")]].concat());
         String::from_utf8_lossy(&done.stdout).into_owned()
     };
 
+    // These have no body, because curl drops a refusal that overtakes the body.
     for method in ["POST", "GET"] {
-        assert_has(&status(&node.client, method, "statehouse.v1.Members/List"), &["grpc-status: 7"]);
-        assert_has(&status(&node.etcd[0], method, "etcdserverpb.Cluster/MemberList"), &["grpc-status: 7"]);
+        assert_has(&status(&node.client, method, "statehouse.v1.Members/List", &[]), &["grpc-status: 7"]);
+        assert_has(
+            &status(&node.etcd[0], method, "etcdserverpb.Cluster/MemberList", &[]),
+            &["grpc-status: 7"],
+        );
     }
-    assert_has(&status(&node.client, "POST", "grpc.health.v1.Health/Check"), &["grpc-status: 0"]);
+    let health =
+        status(&node.client, "POST", "grpc.health.v1.Health/Check", &["--data-binary", &empty_message]);
+    assert_has(&health, &["grpc-status: 0"]);
 }
