@@ -356,8 +356,8 @@ fn a_key_with_many_versions_does_not_slow_its_past() {
 #[test]
 fn a_store_of_a_newer_format_is_refused_by_name() {
     let mut run = Run::default();
-    run.host.rows.insert(b"m".to_vec(), vec![1 << 3, 3]);
+    run.host.rows.insert(b"m".to_vec(), vec![1 << 3, 4]);
     let refusal = run.input(Input::Upgraded).unwrap_err();
     assert_eq!(refusal.code, code::FAILED_PRECONDITION);
-    assert!(refusal.message.contains("format 3"), "{refusal}");
+    assert!(refusal.message.contains("format 4"), "{refusal}");
 }

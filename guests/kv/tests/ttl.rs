@@ -288,7 +288,7 @@ fn an_upgrade_from_format_1_keeps_older_components_away() {
     run.host.rows.insert(b"m".to_vec(), vec![1 << 3, 1]);
     let moment = run.context();
     apply(&mut run.host, moment, Input::Upgraded).unwrap();
-    assert_eq!(run.host.rows[&b"m"[..]], [1 << 3, 2]);
+    assert_eq!(run.host.rows[&b"m"[..]], [1 << 3, 3]);
 }
 
 #[test]

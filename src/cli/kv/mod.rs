@@ -63,8 +63,7 @@ enum Action {
             statehouse kv get colour --rev 4 --json", output::RAW_HELP))]
     Get(Get),
     /// Delete a key; prints the number of deleted keys
-    #[command(after_help = "A prefix with too many keys for one command is deleted in parts, in key order, \
-            with a notice on standard error. Each part is atomic; the whole is not.\n\n\
+    #[command(after_help = "A prefix is deleted at one revision, however many keys it has.\n\n\
             Examples:\n  \
             statehouse kv del colour\n  \
             statehouse kv del user/ --prefix\n  \
@@ -211,7 +210,7 @@ impl Store<'_> {
         let (key, range_end) = span(key, prefix);
         let request = DeleteRangeRequest { key, range_end, prev_kv: false };
         let kv = self.kv()?;
-        let (answer, parts) = match kv.apply(&request).await {
+        let (answer, parts) = match kv.delete_range(&request).await {
             Err(why) if prefix && why.asks_for_parts() => self.delete_in_parts(&kv, request).await?,
             answer => (self.checked(answer)?, 1),
         };
@@ -230,7 +229,10 @@ impl Store<'_> {
         request: DeleteRangeRequest,
     ) -> anyhow::Result<(DeleteRangeResponse, u64)> {
         if !self.global.json {
-            output::notice("too many keys for one command: deleting in parts, each of them atomic");
+            output::notice(
+                "this machine has the builtin:kv of an earlier release, so the keys are deleted in parts: \
+                 `statehouse machine upgrade` mends that",
+            );
         }
         let (progress, mut parts) = (progress("deleted")?, 0);
         let count = |keys| {

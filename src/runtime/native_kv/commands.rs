@@ -5,8 +5,9 @@
 //! a command that takes more than a little work, undoes it, and leaves it to the component. All other inputs
 //! run in the component from the start.
 //!
-//! The component of release 0.6.0 differs only in the work of reading a past revision, for which it may need
-//! far more fuel. So such a command is given up too, and the native code can stand in for both components.
+//! The component of release 0.6.0 differs in the work of reading a past revision, for which it may need far
+//! more fuel. So such a command is given up too. Large deletions depend on the format in the state, which
+//! only a component sets. So the native code can stand in for both components.
 //!
 //! Promises: no command completes here that could run out of a machine's budget in the component.
 

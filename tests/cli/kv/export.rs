@@ -1,4 +1,4 @@
-//! Many keys on the command line: `kv export`, `kv import`, and `kv del` in parts.
+//! Many keys on the command line: `kv export`, `kv import`, and `kv del`.
 
 use std::io::Read;
 use std::process::Stdio;
@@ -61,7 +61,7 @@ fn any_bytes_survive_import_and_export() {
 }
 
 #[test]
-fn many_keys_are_exported_at_one_revision_and_deleted_in_parts() {
+fn many_keys_are_exported_and_deleted_at_one_revision() {
     let node = Node::temporary(&[]).with_kv();
     let lines = numbered(12_000);
     assert_eq!(import(&node, &lines).ok(), "12000");
@@ -80,7 +80,7 @@ fn many_keys_are_exported_at_one_revision_and_deleted_in_parts() {
     assert_eq!(trailer["exported"], 12_000);
 
     let deleted = node.run(["kv", "del", "n/", "--prefix"]);
-    assert!(deleted.ok() == "11999" && deleted.stderr.contains("in parts"), "{deleted:?}");
+    assert!(deleted.ok() == "11999" && deleted.stderr.is_empty(), "{deleted:?}");
     let deleted = node.run(["kv", "del", "", "--prefix"]);
     assert_eq!((deleted.ok(), deleted.stderr.as_str()), ("1", ""));
 }
@@ -184,4 +184,22 @@ fn an_import_waits_for_a_rate_limit() {
     node.run(["machine", "set", "kv", "command_rate=2"]).ok();
     let file = write_file(node.directory(), "keys.jsonl", numbered(600));
     assert_eq!(node.run(["kv", "import", &file]).ok(), "600");
+}
+
+#[test]
+fn the_component_of_release_0_6_0_deletes_in_parts_and_never_returns_to_newer_rows() {
+    let former = concat!(env!("CARGO_MANIFEST_DIR"), "/guests/kv/released-0.6.0.wasm");
+    let node = Node::temporary(&[]).with_machine("kv", former);
+    let lines =
+        String::from_iter((0..10_100).map(|number| format!("{{\"key\":\"n/{number}\",\"value\":\"\"}}\n")));
+    let delete = || {
+        run_with(&mut node.command(["kv", "import", "-"]), lines.as_bytes()).ok();
+        let deleted = node.run(["kv", "del", "n/", "--prefix"]);
+        assert_eq!(deleted.ok(), "10100");
+        deleted.stderr
+    };
+    assert!(delete().contains("in parts"));
+    node.run(["machine", "upgrade", "kv", "--module", "builtin:kv", "--timeout", "600"]).ok();
+    assert_eq!(delete(), "");
+    node.run(["machine", "rollback", "kv"]).failed(1, &["earlier release", "--state"]);
 }

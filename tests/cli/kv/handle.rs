@@ -127,7 +127,7 @@ async fn a_watch_decodes_the_events_of_each_revision() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_large_prefix_is_read_at_one_revision_and_deleted_in_parts() {
+async fn a_large_prefix_is_read_and_deleted_at_one_revision() {
     const KEYS: usize = 10_100;
     let node = Node::temporary(&[]).with_kv();
     let kv = client(&node).kv("kv");

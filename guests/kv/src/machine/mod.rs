@@ -4,6 +4,7 @@
 //! they must not use the rest of this crate, except `protocol` beside them.
 
 mod counts;
+mod deletions;
 mod host;
 mod past;
 mod read;
@@ -20,7 +21,9 @@ use self::read::Reader;
 use self::rows::Meta;
 use self::write::Writer;
 use super::protocol::{self, Kind, Refusal, VALUE_BYTES_MAX, check, decode, messages};
-use messages::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
+use messages::{
+    CompactionRequest, DeleteManyRequest, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest,
+};
 
 /// Changes of keys in one input: the contract's limit on events.
 pub const EVENTS_MAX: usize = 10_000;
@@ -83,7 +86,16 @@ fn command<H: Host>(writer: &mut Writer<'_, H>, bytes: &[u8]) -> Result<Vec<u8>,
         Kind::DeleteRange => {
             let delete: DeleteRangeRequest = decode(request)?;
             check::delete(&delete)?;
-            writer.delete_range(&delete)
+            match decode::<DeleteManyRequest>(request) {
+                Ok(many)
+                    if many.is_unlimited
+                        && !many.range_end.is_empty()
+                        && Meta::read(writer.host)?.format >= deletions::SINCE_FORMAT =>
+                {
+                    deletions::begin(writer, many)
+                }
+                _ => writer.delete_range(&delete),
+            }
         }
         Kind::Txn => {
             let transaction: TxnRequest = decode(request)?;
@@ -131,6 +143,6 @@ fn status<R: Read>(reader: &Reader<'_, R>) -> Result<Vec<u8>, Refusal> {
     wire::header(&mut answer, reader.now);
     wire::int_field(&mut answer, 2, meta.compact_revision());
     wire::bool_field(&mut answer, 3, meta.removing.is_some());
-    wire::bool_field(&mut answer, 4, meta.purging);
+    wire::bool_field(&mut answer, 4, meta.has_rows_to_delete());
     Ok(answer)
 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::counts::RangeCount;
+use super::deletions::Deletions;
 use super::host::Read;
 use super::messages::{
     Compare, CompareResult, CompareTarget, RangeRequest, SortOrder, SortTarget, TargetUnion,
@@ -83,7 +84,7 @@ impl<R: Read> Reader<'_, R> {
         let mut answer = Answer::new(request, self.now)?;
         let mut gone = Gone::at(self.time_ms);
         let hides = at.is_some() && request.live_only;
-        let mut counted = self.counted(&answer, at);
+        let mut counted = self.counted(&answer, at)?;
         let has_hidden = self.visit(Keys::of(request), at, |row, version| {
             if hides && gone.includes(self.host, &version)? {
                 return Ok(Enough::No);
@@ -105,15 +106,22 @@ impl<R: Read> Reader<'_, R> {
     }
 
     /// Follows the count of a range, if it can be remembered.
-    fn counted<'a>(&'a self, answer: &Answer<'a>, at: Option<i64>) -> Option<RangeCount<'a, R>> {
+    fn counted<'a>(
+        &'a self,
+        answer: &Answer<'a>,
+        at: Option<i64>,
+    ) -> Result<Option<RangeCount<'a, R>>, Refusal> {
         let request = answer.request;
         let is_cut = request.count_only || answer.limit > 0 && answer.sorted.is_none();
         // While an input writes, its revision is not complete.
         let is_settled = self.begin == self.now;
         if !is_cut || !is_settled || request.range_end.is_empty() || request.uncounted || request.live_only {
-            return None;
+            return Ok(None);
         }
-        RangeCount::new(self.host, request, at.unwrap_or(self.now), at.is_none())
+        // Counts follow the events, which come late for the keys of a large deletion.
+        let (meta, revision) = (Meta::read(self.host)?, at.unwrap_or(self.now));
+        let has_all_events = meta.deletions.is_empty() && revision >= meta.last_late_event;
+        Ok(RangeCount::new(self.host, request, revision, at.is_none()).filter(|_| has_all_events))
     }
 
     /// The same for a step of a transaction. There etcd compares every revision but 0 with the last
@@ -145,8 +153,13 @@ impl<R: Read> Reader<'_, R> {
         &self,
         keys: Keys<'_>,
         at: Option<i64>,
-        take: impl FnMut(&[u8], Version<'_>) -> Result<Enough, Refusal>,
+        mut take: impl FnMut(&[u8], Version<'_>) -> Result<Enough, Refusal>,
     ) -> Result<bool, Refusal> {
+        let mut deletions = Deletions::default();
+        let take = |row: &[u8], version: Version<'_>| match deletions.end_of(self.host, &version)? {
+            Some(end) if at.is_none_or(|revision| end <= revision) => Ok(Enough::No),
+            _ => take(row, version),
+        };
         match (at, keys) {
             (Some(revision), _) if revision < self.now => self.visit_past(keys, revision, take),
             (None, Keys::One(key)) => self.visit_one(key, take),

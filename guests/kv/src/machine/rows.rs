@@ -6,7 +6,7 @@
 //! | `h` escaped key, 0, 1, revision | the version that `revision` (8 bytes, big-endian) put an end to |
 //! | `p` lease (8 bytes, big-endian) | an ended lease with keys still to be deleted: their span |
 //! | `t` lease (8 bytes, big-endian) | a lease that a key owns for its time to live; no other may use it |
-//! | `m` | format, last compaction, and how far its removal has come |
+//! | `m` | format, last compaction, how far its removal has come, and large deletions that have rows left |
 //!
 //! A history row is named by the revision that *ended* its version. So a read of a key at revision R is the
 //! first history row past R, if that version was written by then, or else the current row; deletions need
@@ -293,11 +293,28 @@ pub(crate) struct Meta {
     /// The lease whose end continues the deletion of those keys; 0: none.
     #[prost(uint64, tag = "6")]
     pub purge_timer: u64,
+    /// The large deletions that have rows left, the oldest first.
+    #[prost(message, repeated, tag = "7")]
+    pub deletions: Vec<Deletion>,
+    /// The last revision that has removed such rows. Up to it, events do not tell when keys were deleted.
+    #[prost(int64, tag = "8")]
+    pub last_late_event: i64,
+}
+
+/// What is left of a large deletion: the rows from `key` to `range_end` that were written before `revision`.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Deletion {
+    #[prost(bytes = "vec", tag = "1")]
+    pub key: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub range_end: Vec<u8>,
+    #[prost(int64, tag = "3")]
+    pub revision: i64,
 }
 
 impl Meta {
-    /// The layout described above. Format 1 had no times to live.
-    pub const FORMAT: u32 = 2;
+    /// The layout described above. Format 1 had no times to live, and format 2 no large deletions.
+    pub const FORMAT: u32 = 3;
 
     /// Reads the row; a store without one is new.
     pub fn read<R: Read>(host: &R) -> Result<Meta, Refusal> {
@@ -310,6 +327,11 @@ impl Meta {
     /// The row and its bytes.
     pub fn row(&self) -> (&'static [u8], Vec<u8>) {
         (META, self.encode_to_vec())
+    }
+
+    /// Whether ended leases or large deletions have rows left.
+    pub fn has_rows_to_delete(&self) -> bool {
+        self.purging || !self.deletions.is_empty()
     }
 
     /// The oldest revision that can be read; -1, as in etcd, if nothing was ever compacted.

@@ -13,15 +13,16 @@ use super::protocol::Refusal;
 use super::rows::{self, Keys, Meta, PurgeSpan};
 use super::wire::{self, Version};
 use super::write::Writer;
-use super::{EVENTS_MAX, WRITE_BYTES_MAX};
+use super::{EVENTS_MAX, WRITE_BYTES_MAX, deletions};
 
 /// Inputs whose revision is a multiple of this do a step, after their own work.
 const STEP_INTERVAL_REVISIONS: i64 = 16;
 
 /// How much is read at once: so many rows, or bytes if they are large. Looking at a row costs its value too.
-struct Effort {
-    rows_max: usize,
-    bytes_max: usize,
+#[derive(Clone, Copy)]
+pub(super) struct Effort {
+    pub rows_max: usize,
+    pub bytes_max: usize,
 }
 
 /// A step with another input: eight rows for every revision, of which each adds one or a few.
@@ -31,11 +32,11 @@ const COMPACTION: Effort = Effort { rows_max: 1_000, bytes_max: 32 << 20 };
 /// What it does if it is to be physical.
 const PHYSICAL_COMPACTION: Effort = Effort { rows_max: 10_000, bytes_max: 128 << 20 };
 /// What the deletion of an ended lease's keys does each time its timer ends.
-const PURGE: Effort = Effort { rows_max: 10_000, bytes_max: 128 << 20 };
+pub(super) const PURGE: Effort = Effort { rows_max: 10_000, bytes_max: 128 << 20 };
 /// How long the machine waits before it deletes more keys of an ended lease.
 const PURGE_DELAY_MS: u64 = 1;
 /// Rows asked of the host at a time.
-const PAGE_ROWS: u32 = 128;
+pub(super) const PAGE_ROWS: u32 = 128;
 /// Upkeep leaves the rest to later inputs when an input has done so much.
 const WRITE_BYTES_ENOUGH: usize = WRITE_BYTES_MAX / 2;
 const EVENTS_ENOUGH: usize = EVENTS_MAX / 2;
@@ -77,17 +78,17 @@ pub(crate) fn step<H: Host>(writer: &mut Writer<'_, H>) -> Result<(), Refusal> {
         return Ok(());
     }
     let mut meta = Meta::read(writer.host)?;
-    if meta.removing.is_none() && !meta.purging {
+    if meta.removing.is_none() && !meta.has_rows_to_delete() {
         return Ok(());
     }
-    if meta.purging {
+    if meta.has_rows_to_delete() {
         purge_step(writer, &mut meta, STEP)?;
     }
     remove_step(writer, &mut meta, STEP)?;
     writer.set_meta(&meta)
 }
 
-fn enough<H: Host>(writer: &Writer<'_, H>) -> bool {
+pub(super) fn enough<H: Host>(writer: &Writer<'_, H>) -> bool {
     writer.bytes >= WRITE_BYTES_ENOUGH || writer.events >= EVENTS_ENOUGH
 }
 
@@ -161,7 +162,7 @@ fn continue_purge<H: Host>(writer: &mut Writer<'_, H>, lease: u64) -> Result<(),
     }
     meta.purge_timer = 0;
     purge_step(writer, &mut meta, PURGE)?;
-    if meta.purging {
+    if meta.has_rows_to_delete() {
         set_purge_timer(writer, &mut meta)?;
     }
     writer.set_meta(&meta)
@@ -169,7 +170,7 @@ fn continue_purge<H: Host>(writer: &mut Writer<'_, H>, lease: u64) -> Result<(),
 
 /// Sets the timer unless it is set. Where the host allows no further lease, the steps that come with other
 /// inputs do the work.
-fn set_purge_timer<H: Host>(writer: &mut Writer<'_, H>, meta: &mut Meta) -> Result<(), Refusal> {
+pub(super) fn set_purge_timer<H: Host>(writer: &mut Writer<'_, H>, meta: &mut Meta) -> Result<(), Refusal> {
     if meta.purge_timer == 0 {
         meta.purge_timer = writer.set_timer(PURGE_DELAY_MS)?.unwrap_or(0);
     }
@@ -184,11 +185,12 @@ fn delete_of_lease<H: Host>(writer: &mut Writer<'_, H>, lease: u64, row_key: &[u
     Ok(())
 }
 
-/// Looks at some of the keys in the span of one ended lease, and deletes those that still name it.
+/// Looks at some of the keys in the span of one ended lease, and deletes those that still name it. Without
+/// such a lease, continues a large deletion.
 fn purge_step<H: Host>(writer: &mut Writer<'_, H>, meta: &mut Meta, effort: Effort) -> Result<(), Refusal> {
     let Some((purge_row, span)) = rows::purge_rows().by(1).next(writer.host) else {
         meta.purging = false;
-        return Ok(());
+        return deletions::step(writer, meta, effort);
     };
     let lease = rows::purged_lease(&purge_row).ok_or(Refusal::DAMAGED)?;
     let mut span = PurgeSpan::decode(span.as_slice()).map_err(|_| Refusal::DAMAGED)?;

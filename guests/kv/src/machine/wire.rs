@@ -113,10 +113,14 @@ pub(crate) struct Version<'a> {
     pub value: &'a [u8],
     pub lease: i64,
     pub expires_at_ms: u64,
+    /// Only in an event: see [`LateEvent`](super::messages::LateEvent).
+    pub deleted_at: i64,
 }
 
 /// The number of `expires_at_ms` in a `KeyValue`.
 const EXPIRES: u32 = 1000;
+/// That of `deleted_at`.
+const DELETED: u32 = 1001;
 
 impl<'a> Version<'a> {
     /// Reads a row that [`Version::encode`] wrote; anything else is `None`.
@@ -132,6 +136,9 @@ impl<'a> Version<'a> {
                 (5, Field::Bytes(value)) => version.value = value,
                 (6, Field::Number(lease)) => version.lease = lease as i64,
                 (tag, Field::Number(time_ms)) if tag == u64::from(EXPIRES) => version.expires_at_ms = time_ms,
+                (tag, Field::Number(revision)) if tag == u64::from(DELETED) => {
+                    version.deleted_at = revision as i64
+                }
                 _ => return None,
             }
         }
@@ -162,6 +169,7 @@ impl<'a> Version<'a> {
         bytes_field(&mut out, 5, self.value);
         int_field(&mut out, 6, self.lease);
         int_field(&mut out, EXPIRES, self.expires_at_ms as i64);
+        int_field(&mut out, DELETED, self.deleted_at);
         out
     }
 }

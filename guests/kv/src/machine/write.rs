@@ -3,6 +3,7 @@
 //! The contract limits what one input may do and traps beyond. A [`Writer`] counts along and refuses
 //! before.
 
+use super::deletions::Deletions;
 use super::host::{EventKind, Host, TooManyLeases};
 use super::messages::{DeleteRangeRequest, PutRequest};
 use super::protocol::Refusal;
@@ -23,12 +24,21 @@ pub(crate) struct Writer<'h, H> {
     /// Bytes written, as the contract counts them.
     pub bytes: usize,
     lease_changes: usize,
+    deletions: Deletions,
 }
 
 impl<'h, H: Host> Writer<'h, H> {
     /// An input that has done nothing yet.
     pub fn new(host: &'h mut H, revision: i64, time_ms: u64) -> Writer<'h, H> {
-        Writer { host, revision, time_ms, events: 0, bytes: 0, lease_changes: 0 }
+        Writer {
+            host,
+            revision,
+            time_ms,
+            events: 0,
+            bytes: 0,
+            lease_changes: 0,
+            deletions: Deletions::default(),
+        }
     }
 
     /// Whether the store's revision is this input's.
@@ -73,6 +83,7 @@ impl<'h, H: Host> Writer<'h, H> {
     /// Writes what the store remembers of itself.
     pub fn set_meta(&mut self, meta: &Meta) -> Result<(), Refusal> {
         let (row, value) = meta.row();
+        self.deletions = Deletions::default();
         self.set(row, &value)
     }
 
@@ -98,7 +109,14 @@ impl<'h, H: Host> Writer<'h, H> {
     pub fn put(&mut self, request: &PutRequest) -> Result<Vec<u8>, Refusal> {
         rows::check_key(&request.key)?;
         let row = rows::current(&request.key);
-        let stored_row = self.host.get(&row);
+        let mut stored_row = self.host.get(&row);
+        if let Some(deleted) = &stored_row
+            && self.deletions.end_of(self.host, &Version::parse(deleted).ok_or(Refusal::DAMAGED)?)?.is_some()
+        {
+            // Watchers must learn of the large deletion before the key's return.
+            self.delete(&row, deleted)?;
+            stored_row = None;
+        }
         let stored = match &stored_row {
             Some(row) => Some(Version::parse(row).ok_or(Refusal::DAMAGED)?),
             None => None,
@@ -123,13 +141,14 @@ impl<'h, H: Host> Writer<'h, H> {
             value: if request.ignore_value { before.value } else { &request.value },
             lease,
             expires_at_ms,
+            deleted_at: 0,
         };
         let new_row = new.encode();
         if new_row.len() > VALUE_BYTES_MAX {
             return Err(Refusal::TOO_LARGE);
         }
         if let (Some(stored), Some(stored_row)) = (&stored, &stored_row) {
-            self.end(stored, stored_row)?;
+            self.end(stored, stored_row, self.revision)?;
         }
         self.set(&row, &new_row)?;
         self.emit(EventKind::Put, &request.key, &new_row)?;
@@ -206,11 +225,11 @@ impl<'h, H: Host> Writer<'h, H> {
 
     /// Moves a version into the history. One that this same input wrote was never to be seen: it leaves no
     /// trace.
-    fn end(&mut self, version: &Version<'_>, row: &[u8]) -> Result<(), Refusal> {
+    fn end(&mut self, version: &Version<'_>, row: &[u8], revision: i64) -> Result<(), Refusal> {
         if version.mod_revision == self.revision {
             return Ok(());
         }
-        self.set(&rows::history(version.key, self.revision), row)
+        self.set(&rows::history(version.key, revision), row)
     }
 
     /// Deletes a key, given its current row, and unties it from its lease.
@@ -237,9 +256,11 @@ impl<'h, H: Host> Writer<'h, H> {
     }
 
     fn take_away(&mut self, row_key: &[u8], row: &[u8], version: &Version<'_>) -> Result<(), Refusal> {
-        self.end(version, row)?;
+        let deleted_at = self.deletions.end_of(self.host, version)?;
+        self.end(version, row, deleted_at.unwrap_or(self.revision))?;
         self.remove(row_key)?;
-        let tombstone = Version { key: version.key, mod_revision: self.revision, ..Version::default() };
+        let (key, deleted_at) = (version.key, deleted_at.unwrap_or(0));
+        let tombstone = Version { key, mod_revision: self.revision, deleted_at, ..Version::default() };
         self.emit(EventKind::Delete, version.key, &tombstone.encode())
     }
 
@@ -276,10 +297,11 @@ impl<'h, H: Host> Writer<'h, H> {
         Ok(answer)
     }
 
-    /// Deletes a key unless it is gone already; then the end of its lease deletes it.
+    /// Deletes a key unless it is gone already; then the end of its lease, or the large deletion, removes it.
     fn delete_present(&mut self, row_key: &[u8], row: &[u8], gone: &mut Gone) -> Result<bool, Refusal> {
         let version = Version::parse(row).ok_or(Refusal::DAMAGED)?;
-        let present = !gone.includes(self.host, &version)?;
+        let present =
+            !gone.includes(self.host, &version)? && self.deletions.end_of(self.host, &version)?.is_none();
         if present {
             self.delete(row_key, row)?;
         }

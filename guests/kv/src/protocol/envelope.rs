@@ -3,7 +3,8 @@
 use prost::Message;
 
 use super::messages::{
-    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, StatusRequest, TxnRequest,
+    CompactionRequest, DeleteManyRequest, DeleteRangeRequest, PutRequest, RangeRequest, StatusRequest,
+    TxnRequest,
 };
 use super::refusal::Refusal;
 
@@ -87,6 +88,7 @@ calls! {
     RangeRequest Range RangeResponse,
     PutRequest Put PutResponse,
     DeleteRangeRequest DeleteRange DeleteRangeResponse,
+    DeleteManyRequest DeleteRange DeleteRangeResponse,
     TxnRequest Txn TxnResponse,
     CompactionRequest Compaction CompactionResponse,
     StatusRequest Status StatusResponse,

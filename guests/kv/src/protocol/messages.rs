@@ -236,6 +236,50 @@ pub struct DeleteRangeRequest {
     pub prev_kv: bool,
 }
 
+/// A [`DeleteRangeRequest`] without a limit on the number of keys. No message of etcd's.
+///
+/// The answer counts only the rows that this input has removed. Unless it is 0, the keys of the revision
+/// before the answer's are the deleted ones. The component of release 0.6.0 reads the message as a plain
+/// deletion.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct DeleteManyRequest {
+    /// As in [`DeleteRangeRequest`].
+    #[prost(bytes = "vec", tag = "1")]
+    pub key: Vec<u8>,
+    /// As in [`DeleteRangeRequest`].
+    #[prost(bytes = "vec", tag = "2")]
+    pub range_end: Vec<u8>,
+    /// Tells the message from a plain deletion.
+    #[prost(bool, tag = "1000")]
+    pub is_unlimited: bool,
+}
+
+impl DeleteManyRequest {
+    /// Deletes the keys of `request`.
+    pub fn of(request: &DeleteRangeRequest) -> DeleteManyRequest {
+        DeleteManyRequest {
+            key: request.key.clone(),
+            range_end: request.range_end.clone(),
+            is_unlimited: true,
+        }
+    }
+
+    /// Reads the deleted keys, given the revision of the answer.
+    pub fn deleted_keys(self, revision: i64) -> RangeRequest {
+        let DeleteManyRequest { key, range_end, .. } = self;
+        RangeRequest { key, range_end, revision: revision - 1, live_only: true, ..RangeRequest::default() }
+    }
+}
+
+/// The field that the value of an event has besides those of a [`KeyValue`].
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct LateEvent {
+    /// The revision of the [`DeleteManyRequest`] that has deleted the key, if the event comes later;
+    /// otherwise 0.
+    #[prost(int64, tag = "1001")]
+    pub deleted_at: i64,
+}
+
 /// The answer to a deletion.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[cfg_attr(not(target_arch = "wasm32"), derive(Hash))]

@@ -131,6 +131,13 @@ impl Refusal {
         Refusal { code: code::RESOURCE_EXHAUSTED, message: message.into() }
     }
 
+    /// Too many large deletions still have rows.
+    pub fn too_many_deletions(max: usize) -> Refusal {
+        let message =
+            format!("statehouse: {max} large deletions are under way, which is the limit: try again soon");
+        Refusal { code: code::RESOURCE_EXHAUSTED, message: message.into() }
+    }
+
     /// A key that no row can hold.
     pub fn key_too_long(bytes: usize, max: usize) -> Refusal {
         let message = format!(

@@ -217,7 +217,7 @@ impl Kv {
     pub async fn delete_prefix(&self, prefix: impl Into<Vec<u8>>) -> Result<u64, Error> {
         let (key, range_end) = span(prefix, true);
         let request = DeleteRangeRequest { key, range_end, prev_kv: false };
-        match self.apply(&request).await {
+        match self.delete_range(&request).await {
             Err(why) if why.asks_for_parts() => {}
             answer => return Ok(answer?.deleted.unsigned_abs()),
         }

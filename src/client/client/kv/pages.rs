@@ -1,11 +1,12 @@
 //! Splits requests that are too large for the machine: ranges are read in pages at one revision, and deleted
-//! with several commands, from the first key on.
+//! without the limit of a plain deletion.
 
 use super::{Kv, KvError, span};
 use crate::error::Error;
 use crate::id::Index;
 use crate::kv::messages::{
-    DeleteRangeRequest, DeleteRangeResponse, KeyValue, RangeRequest, RangeResponse, ResponseHeader,
+    DeleteManyRequest, DeleteRangeRequest, DeleteRangeResponse, KeyValue, RangeRequest, RangeResponse,
+    ResponseHeader,
 };
 use crate::messages::Consistency;
 
@@ -134,8 +135,32 @@ impl Kv {
         Ok(RangeResponse { header: counted.header, count: counted.count, ..pages.collect().await? })
     }
 
-    /// Deletes all keys of a range, and calls `on_part` with the number of keys in each part. Keys that were
-    /// deleted before an error stay deleted.
+    /// Deletes any number of keys at one revision.
+    #[doc(hidden)]
+    pub async fn delete_range(&self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, KvError> {
+        let many = match self.apply(request).await {
+            Err(why) if why.asks_for_parts() && !request.range_end.is_empty() => {
+                DeleteManyRequest::of(request)
+            }
+            answer => return answer,
+        };
+        let done = self.apply(&many).await?;
+        if done.deleted == 0 {
+            return Ok(done);
+        }
+        let keys = many.deleted_keys(done.header.unwrap_or_default().revision);
+        match self.query(&RangeRequest { count_only: true, ..keys }, Consistency::Linearizable).await {
+            Ok((counted, _)) => Ok(DeleteRangeResponse { deleted: counted.count, ..done }),
+            Err(why) => {
+                let why = Error::from(why);
+                Err(Error::Unknown(format!("the keys are deleted, but cannot be counted: {why}")).into())
+            }
+        }
+    }
+
+    /// Deletes a range with several commands, for a machine that still has the component of release 0.6.0.
+    /// Calls `on_part` with the number of keys in each part. Keys that were deleted before an error stay
+    /// deleted.
     #[doc(hidden)]
     pub async fn delete_in_parts(
         &self,

@@ -148,14 +148,14 @@ fn random_histories_have_the_same_effects_as_in_the_component_of_release_0_6_0()
     compare_histories(KV_0_6_0, 60..90);
 }
 
-/// Compares the native code, beside the present component, with the component `reference`.
+/// Compares the native code beside the component `reference` with that component alone.
 fn compare_histories(reference: &[u8], seeds: std::ops::Range<u64>) {
-    let components = [KV, reference].map(testing::load);
-    let guest = |number: usize| components[number].guest([7; 32], crate::wasm::GuestSettings::default());
+    let component = testing::load(reference);
+    let guest = || component.guest([7; 32], crate::wasm::GuestSettings::default());
     for seed in seeds {
         let mut random = Random(blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof());
         let (mut native, mut expected) =
-            (Machine::new(Box::new(NativeGuest::new(guest(0)))), Machine::new(guest(1)));
+            (Machine::new(Box::new(NativeGuest::new(guest()))), Machine::new(guest()));
         let mut time_ms = 1;
         for _ in 0..60 {
             time_ms += random.below(100);

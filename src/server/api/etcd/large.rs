@@ -1,15 +1,15 @@
 //! Splits requests that are too large for the machine: it reads ranges in pages of one revision, and deletes
-//! keys in parts.
+//! ranges of any size.
 //!
 //! The machine bounds an answer to 4 MiB and an input to 10,000 keys; etcd bounds neither. Ranges are sorted
-//! here as in etcd, as far as the budget of memory allows. Each part of a deletion takes a revision of its
-//! own, so other clients can see it half done.
+//! here as in etcd, as far as the budget of memory allows.
 
 use std::cmp::Ordering;
 use std::sync::LazyLock;
 
 use crate::kv::messages::{
-    DeleteRangeRequest, DeleteRangeResponse, KeyValue, RangeRequest, RangeResponse, SortOrder, SortTarget,
+    DeleteManyRequest, DeleteRangeRequest, DeleteRangeResponse, KeyValue, RangeRequest, RangeResponse,
+    SortOrder, SortTarget,
 };
 use crate::kv::{Call, Kind};
 use prost::Message;
@@ -100,17 +100,59 @@ impl EtcdContext {
         Ok(LongAnswer { head: head.encode_to_vec(), keys: Some(keys), tail: tail.encode_to_vec() })
     }
 
-    /// Deletes more keys than one input of the machine can, in key order.
+    /// Deletes more keys than a plain deletion can, at one revision.
     ///
     /// # Errors
     /// `why`, with which the machine refused the whole deletion, if that is of a single key; otherwise those
-    /// of any change. Keys that were deleted before an error stay deleted.
+    /// of any change.
     pub(super) async fn large_delete(&self, request: &[u8], why: Status) -> Result<LongAnswer, Status> {
-        let mut rest = DeleteRangeRequest::decode(request).map_err(unexpected_response)?;
-        if rest.range_end.is_empty() {
+        let request = DeleteRangeRequest::decode(request).map_err(unexpected_response)?;
+        if request.range_end.is_empty() {
             return Err(why);
         }
+        let many = DeleteManyRequest::of(&request);
+        let done = match self.apply(Kind::DeleteRange, &many.encode_to_vec()).await {
+            Err(why) if is_too_large(&why) => return self.delete_in_parts(request).await,
+            answered => DeleteManyRequest::answer(&answered?).map_err(unexpected_response)?,
+        };
 
+        let revision = done.header.unwrap_or_default().revision;
+        let (deleted, keys) = match done.deleted {
+            0 => (0, None),
+            _ => self.read_deleted(many.deleted_keys(revision), request.prev_kv).await.map_err(|why| {
+                let problem = why.message();
+                Status::new(why.code(), format!("the keys are deleted, but cannot be listed: {problem}"))
+            })?,
+        };
+        let head =
+            DeleteRangeResponse { header: Some(self.header_at(revision)), deleted, prev_kvs: Vec::new() };
+        Ok(LongAnswer { head: head.encode_to_vec(), keys, tail: Vec::new() })
+    }
+
+    /// Counts the keys that a deletion has ended, and reads them if their values are wanted.
+    async fn read_deleted(
+        &self,
+        keys: RangeRequest,
+        has_values: bool,
+    ) -> Result<(i64, Option<Spool>), Status> {
+        let count = RangeRequest { count_only: true, ..keys.clone() }.encode_to_vec();
+        let answer = self.query(Kind::Range, &count, consistency(false)).await?;
+        let deleted = RangeRequest::answer(&answer).map_err(unexpected_response)?.count;
+        if !has_values {
+            return Ok((deleted, None));
+        }
+        let mut previous = Spool::new(self.node(), DELETED_KVS).await;
+        let mut pages = Pages::of(self, RangeRequest { uncounted: true, ..keys });
+        loop {
+            let _permit = PAGE_PERMITS.acquire().await;
+            let Some(page) = pages.next().await? else { return Ok((deleted, Some(previous))) };
+            keep_deleted(&mut previous, page.kvs, deleted).await?;
+        }
+    }
+
+    /// Deletes keys in key order, for a machine that still has the component of release 0.6.0. Each part
+    /// takes a revision, and keys that were deleted before an error stay deleted.
+    async fn delete_in_parts(&self, mut rest: DeleteRangeRequest) -> Result<LongAnswer, Status> {
         let mut previous = if rest.prev_kv { Some(Spool::new(self.node(), DELETED_KVS).await) } else { None };
         let mut deleted = 0;
         let mut part_keys = PART_KEYS;

@@ -14,7 +14,8 @@ use crate::machine::batch::KvModules;
 /// The component of `builtin:kv`.
 pub const KV: &[u8] = include_bytes!("../../embedded/kv.component.wasm");
 
-/// That of the releases 0.2.0 to 0.6.0. It has the same rules, but reads past revisions slowly.
+/// That of the releases 0.2.0 to 0.6.0. It has the same rules for its format, which lacks large deletions,
+/// but reads past revisions slowly.
 const FORMER_KV: &[u8] = include_bytes!("../../embedded/kv-0.6.0.wasm");
 
 /// The first cluster version whose releases all recognize [`KV`].
@@ -46,6 +47,11 @@ pub(in crate::node) fn offered_kv(catalog: &Catalog) -> (Digest, &'static [u8]) 
 /// it.
 pub(in crate::node) fn is_builtin_kv(module: Digest) -> bool {
     module == *KV_DIGEST || module == *FORMER_KV_DIGEST
+}
+
+/// Whether `module` is the `builtin:kv` of this release.
+pub(in crate::node) fn is_newest_kv(module: Digest) -> bool {
+    module == *KV_DIGEST
 }
 
 /// Whether `module` is the `builtin:kv` of this release or an earlier one.

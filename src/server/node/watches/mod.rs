@@ -46,7 +46,7 @@ use super::router::Router;
 use crate::error::{Error, Fault};
 use crate::id::{Index, LogTime, Revision};
 use crate::kv::Call;
-use crate::kv::messages::{RangeRequest, StatusRequest};
+use crate::kv::messages::{LateEvent, RangeRequest, StatusRequest};
 use crate::limit::Permit;
 use crate::machine::event::Event;
 use crate::messages::{Consistency, WatchEvent, WatchEvents, WatchSpec, Watched};
@@ -386,6 +386,9 @@ impl WatchServer {
         let revision = i64::try_from(event.revision.0 - 1).map_err(|_| {
             Error::Invalid(format!("revision {} is too large for {KEEPS_HISTORY}", event.revision))
         })?;
+        let late: LateEvent =
+            prost::Message::decode(&*event.value).map_err(|why| unreadable(machine, &why))?;
+        let revision = if late.deleted_at > 0 { late.deleted_at - 1 } else { revision };
         if revision < 1 {
             return Ok(None);
         }
