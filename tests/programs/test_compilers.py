@@ -8,7 +8,7 @@ import unittest
 from pathlib import Path
 
 from cluster import STATEHOUSE, cluster, run
-from projects import C_COMPILER, HERE, fill, new, passes_its_scenario
+from projects import C_COMPILER, HERE, fill, new, passes_its_scenario, play
 
 
 def returns_awkward_texts(component):
@@ -44,6 +44,8 @@ class Compilers(unittest.TestCase):
             self.assertEqual(node.run("call", "notes", "add", "ann", "hello").strip(), "1")
             self.assertIn("hello", node.run("table", "rows", "notes", "notes"))
         self.conforms(project, source, target)
+        shutil.copy(HERE / "values" / source, fill(project, "values") / target)
+        return passes_its_scenario(project)
 
     def test_kotlin(self):
         self.template("kotlin", "Main.kt", "src/Main.kt")
@@ -55,7 +57,8 @@ class Compilers(unittest.TestCase):
         self.template("cpp", "main.cpp", "main.cpp")
 
     def test_lua(self):
-        self.template("lua", "main.lua", "main.lua")
+        numbers = play(self.template("lua", "main.lua", "main.lua"), "call draw\ncall peek\n" * 10).split()
+        self.assertEqual(len(set(numbers)), 20, numbers)
 
     def test_c(self):
         self.conforms(new(self.folder, "notes"), "main.c", "main.c", C_COMPILER)

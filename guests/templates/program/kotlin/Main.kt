@@ -30,7 +30,7 @@ fun answer() {
     val args = value.fields
     val result = when (name) {
         "add" -> add(args["author"] as String, args["text"] as String)
-        "remove" -> remove(args["id"] as Long)
+        "remove" -> remove(args["id"].long)
         "latest" -> latest(args["author"] as String)
         else -> error("no function handles $name")
     }

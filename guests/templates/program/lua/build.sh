@@ -10,12 +10,6 @@ if [ ! -f "$lua/src/lua.h" ]; then
         "or set LUA_SOURCE to its folder" >&2
     exit 1
 fi
-json=${DKJSON:-/usr/share/lua/5.4/dkjson.lua}
-if [ ! -f "$json" ]; then
-    echo "$json is missing; install it with \`apt-get install lua-dkjson\`, or set DKJSON to the path of dkjson.lua" \
-        "from http://dkolf.de/dkjson-lua" >&2
-    exit 1
-fi
 
 # Lua's errors use longjmp, which WebAssembly implements by exceptions.
 c() {
@@ -29,13 +23,14 @@ if [ ! -d "$runtime" ]; then
     mkdir build/unfinished
     compile_tags build/unfinished/tags.o
     for file in "$lua"/src/*.c; do
-        case ${file##*/} in lua.c | luac.c) continue ;; esac
-        c -w -c "$file" -o "build/unfinished/${file##*/}.o"
+        # Only os.time reads the clock. start.c explains why.
+        case ${file##*/} in lua.c | luac.c) continue ;; loslib.c) time='time' ;; *) time=no_time ;; esac
+        c -w "-Dtime=$time" -c "$file" -o "build/unfinished/${file##*/}.o"
     done
     mv build/unfinished "$runtime"
 fi
 
-for file in ./*.lua "$json"; do
+for file in ./*.lua; do
     printf '{"%s", (const unsigned char[]){\n' "$(basename "$file" .lua)"
     od -An -v -tu1 "$file" | sed 's/[0-9][0-9]*/&,/g'
     printf '0}, %d},\n' "$(($(wc -c <"$file")))"

@@ -1,9 +1,13 @@
-local json = require("dkjson")
+local json = require("json")
 
---- Sends a request to the tables, and returns its reply. JSON's null becomes nil.
+--- Sends a request to the tables, and returns its reply. A missing row is nil, as is `next` of the last page.
 local function ask(request)
   print(json.encode(request))
-  return (json.decode(io.read("l")))
+  local reply = json.decode(io.read("l"))
+  if request.find and reply.next == json.null then
+    reply.next = nil
+  end
+  return reply
 end
 
 local functions = {}
@@ -29,5 +33,7 @@ function functions.latest(args)
   return { ok = texts }
 end
 
-local name, args = next((json.decode(io.read("l"))))
-print(json.encode(functions[name](args)))
+local name, args = next(json.decode(io.read("l")))
+local result = functions[name](args)
+-- `{ ok = nil }` is an empty table.
+print(next(result) and json.encode(result) or '{"ok":null}')
