@@ -174,6 +174,18 @@ static JSValue current_verdict(JSValue *) {
     return statehouse_machine_access_current_verdict(&verdict) ? take_bytes(verdict) : JS_UNDEFINED;
 }
 
+static JSValue seal_cursor(JSValue *arguments) {
+    stored_string_t cursor;
+    statehouse_machine_cursors_seal_cursor(LIST(0), LIST(1), &cursor);
+    return take_text(cursor);
+}
+
+static JSValue open_cursor(JSValue *arguments) {
+    Bytes position;
+    bool is_open = statehouse_machine_cursors_open_cursor(LIST(0), STRING(1), &position);
+    return is_open ? take_bytes(position) : JS_UNDEFINED;
+}
+
 static JSValue schedule(JSValue *arguments) {
     uint64_t id;
     uint8_t failure;
@@ -308,6 +320,8 @@ static const NativeFunction FUNCTIONS[] = {
     {INTERFACE("profile"), "claims", claims, {}},
     {INTERFACE("access"), "grantAccess", grant_access, {BYTES}},
     {INTERFACE("access"), "currentVerdict", current_verdict, {}},
+    {INTERFACE("cursors"), "sealCursor", seal_cursor, {BYTES, BYTES}},
+    {INTERFACE("cursors"), "openCursor", open_cursor, {BYTES, TEXT}},
     {INTERFACE("messages"), "schedule", schedule, {BYTES, U64, U64}},
     {INTERFACE("messages"), "cancel", cancel, {U64}},
     {INTERFACE("messages"), "send", send, {TEXT, BYTES, OPTIONAL_BYTES}},

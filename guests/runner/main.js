@@ -2,6 +2,7 @@
 
 import { engine } from "../../src/toolchain/javascript/scripts/guest/quickjs/engine.js";
 
+import * as cursors from "statehouse:machine/cursors@0.1.0";
 import * as events from "statehouse:machine/events@0.1.0";
 import * as identity from "statehouse:machine/identity@0.1.0";
 import * as leases from "statehouse:machine/leases@0.1.0";
@@ -76,7 +77,7 @@ function declare(kind, { name, formerly, parameters = [], answer: answerType, er
 for (const each of described.functions) declare(each.kind, each);
 for (const each of described.description.tasks ?? []) declare("task", each);
 
-const machine = connect(module, { events, identity, leases, messages, profile, requests, store });
+const machine = connect(module, { cursors, events, identity, leases, messages, profile, requests, store });
 
 /** @type {typeof machine} */
 const runner = {

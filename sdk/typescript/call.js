@@ -13,6 +13,7 @@
  * @property {{roles(): string[], claims(): string}} [profile] Likewise.
  * @property {HostRequests} [requests] Likewise.
  * @property {{grantAccess(verdict: Uint8Array): void, currentVerdict(): Uint8Array | undefined}} [access] Likewise.
+ * @property {HostCursors} [cursors] Likewise.
  * @property {<T>(run: () => T) => T} [later] Only in the test host: runs a function with a later clock.
  */
 
@@ -24,6 +25,12 @@
  * @property {(key: string) => void} delete
  * @property {(start: string, end: string) => void} deleteSpan
  * @property {(start: string, end: string, limit: number, backward: boolean) => any[]} scan
+ */
+
+/**
+ * @typedef {object} HostCursors
+ * @property {(scope: Uint8Array, position: Uint8Array) => string} sealCursor
+ * @property {(scope: Uint8Array, cursor: string) => Uint8Array | undefined} openCursor
  */
 
 /**

@@ -50,8 +50,7 @@ function spanOf(index, { prefix = [], start, end }) {
       `${label}: a prefix is an array with the values of the first fields, not ${show(prefix)}`,
     );
   }
-  let equal = index.prefix;
-  for (let at = 0; at < prefix.length; at++) equal += fields[at]?.encode(prefix[at]);
+  const equal = prefixOf(index, prefix);
   let low = equal;
   let high = above(equal);
   if (start !== undefined || end !== undefined) {
@@ -71,6 +70,16 @@ function spanOf(index, { prefix = [], start, end }) {
   }
   // No entry is this long, so the rest of a bound makes no difference.
   return [low.slice(0, KEY_BYTES_MAX + 1), high.slice(0, KEY_BYTES_MAX + 1)];
+}
+
+/**
+ * Returns the start of all entries with these values in their first fields.
+ * @param {IndexEntries} index
+ * @param {readonly unknown[]} values
+ */
+function prefixOf({ prefix, fields }, values) {
+  for (let at = 0; at < values.length; at++) prefix += fields[at]?.encode(values[at]);
+  return prefix;
 }
 
 /**
@@ -151,8 +160,8 @@ export class Index {
     checkRange(index.label, range, PAGE_OPTIONS);
     const reverse = Boolean(range.reverse);
     return readPage(
-      index,
-      { span: spanOf(index, range), reverse, cursor, limit },
+      index.label,
+      { span: spanOf(index, range), prefix: prefixOf(index, range.prefix ?? []), reverse, cursor, limit },
       (span, count) => [...this.#visit(span, reverse, count, this.#pair)],
       ([key, value]) => index.entryOf(index.rows.encodeKey(key), value),
     );

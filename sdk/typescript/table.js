@@ -451,9 +451,11 @@ export class Table {
    * @returns {{rows: [K, V][], next: string | undefined}}
    */
   paginate(cursor, limit, range = {}) {
-    const request = { span: this.#span(range), reverse: Boolean(range.reverse), cursor, limit };
+    const span = this.#span(range);
+    const prefix = range.prefix === undefined ? this.#rows.prefix : this.#encodePrefix(range.prefix);
+    const request = { prefix, span, reverse: Boolean(range.reverse), cursor, limit };
     return readPage(
-      this.#rows,
+      this.#rows.label,
       request,
       (span, count) => this.#read(span, request.reverse, count),
       ([key]) => this.#rows.encodeKey(key),

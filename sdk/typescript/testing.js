@@ -97,6 +97,22 @@ const OPTIONS = [
 const LATER_MS = 397 * 86_400_000 + 3_661_001;
 const STATUSES = ["answered", "refused", "failed", "unknown-receiver", "denied", "unknown"];
 
+/** @param {Uint8Array} bytes */
+const toHex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+
+/**
+ * Like a node's cursors, these open only in their own scope, but they are not encrypted.
+ * @type {import("./call.js").HostCursors}
+ */
+const CURSORS = {
+  sealCursor: (scope, position) => `${toHex(scope)}-${toHex(position)}`,
+  openCursor(scope, cursor) {
+    const position = new RegExp(`^${toHex(scope)}-((?:[0-9a-f]{2})*)$`).exec(cursor)?.[1];
+    if (position === undefined) return undefined;
+    return Uint8Array.from(position.match(/../g) ?? [], (byte) => parseInt(byte, 16));
+  },
+};
+
 const AFTER_ALL_KEYS = "\xff".repeat(KEY_BYTES_MAX + 1);
 const RANDOM_HINT =
   "If the machine uses random numbers or ids: those of the test host differ from production's, " +
@@ -240,6 +256,7 @@ class Call {
         },
         currentVerdict: () => verdict,
       },
+      cursors: CURSORS,
       later: (run) => withClock(Number(state.time) + LATER_MS, run),
       messages: outbox,
       requests: outbox,

@@ -378,7 +378,7 @@ async fn use_shim(cluster: &Cluster, shim: &Shim, seen: &mut Vec<Vec<u8>>) {
     }
 }
 
-/// Has each replica use the shim in two queries. Adds the results of one query to `seen`.
+/// Has each replica use the shim in two queries. Adds their results to `seen`.
 async fn query_shim(cluster: &Cluster, shim: &Shim, min_index: Index, seen: &mut Vec<Vec<u8>>) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
     loop {
@@ -405,8 +405,9 @@ async fn query_shim(cluster: &Cluster, shim: &Shim, min_index: Index, seen: &mut
             // Each replica has its own clock for queries, which advances after the last input.
             let is_clock = CLOCKS.iter().any(|clock| clock.name == shim.name);
             let agree = answers.windows(2).all(|pair| pair[0].1 == pair[1].1);
-            assert!(is_clock || agree, "{}: queries of the same state return {answers:?}", shim.name);
-            seen.extend(answers.into_iter().map(|(_, results)| results).take(1));
+            let is_chance = matches!(shim.expected, Expected::Chance(_));
+            assert!(is_clock || is_chance || agree, "{}: queries of one state return {answers:?}", shim.name);
+            seen.extend(answers.into_iter().map(|(_, results)| results));
             return;
         }
         assert!(tokio::time::Instant::now() < deadline, "{}: never at one index: {answers:?}", shim.name);
@@ -475,7 +476,7 @@ async fn all_get_the_same_results(world: World) {
             let all = seen.len();
             seen.sort();
             seen.dedup();
-            assert_eq!(seen.len(), all, "{}: two commands or states got the same random bytes", shim.name);
+            assert_eq!(seen.len(), all, "{}: two commands or queries got the same random bytes", shim.name);
         }
     }
     cluster.shutdown().await;

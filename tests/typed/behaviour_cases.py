@@ -41,6 +41,10 @@ def count_events(base: str) -> int:
         return next(count for count, event in enumerate(filter(None, events)) if event in markers)
 
 
+def with_cursors(text: str, cursors: dict[str, str]) -> str:
+    return re.sub(r"<\w+>", lambda name: cursors.get(name[0], name[0]), text)
+
+
 def play(node: Node, language: str, component: Path) -> int:
     """Returns the number of cases that it played."""
     module, played = node.run("module", "push", component).strip(), 0
@@ -51,9 +55,13 @@ def play(node: Node, language: str, component: Path) -> int:
         played += 1
         node.run("machine", "create", f"{language}-{played}", "--module", module)
         base = f"{node.url}/v1/machines/{language}-{played}/-"
-        for step, expected in (line.split(" => ") for line in lines if " => " in line):
-            kind, _, request = step.partition(" ")
+        cursors: dict[str, str] = {}
+        for step, pattern in (line.split(" => ") for line in lines if " => " in line):
+            kind, _, request = with_cursors(step, cursors).partition(" ")
             found = str(count_events(base)) if kind == "events" else send(f"{base}/{kind}", request)
+            if (name := re.search(r'"next":"(<\w+>)', pattern)) and (cursor := re.search(r'"next":"([\w-]+)', found)):
+                cursors.setdefault(name[1], cursor[1])
+            expected = with_cursors(pattern, cursors)
             has_crashed = expected.startswith("crashed") and found.startswith("crashed")
             is_right = expected.removeprefix("crashed").strip() in found if has_crashed else found == expected
             assert is_right, f"{language}, {title}: {step} gave {found}, not {expected}"

@@ -73,6 +73,9 @@ class Comparison:
         self.seen["calls during a pass" if self.model.building() else "other calls"] += 1
         found = self.send(line)
         self.check(matches(expected, found), f"expected {expected:.1500}\nfound    {found:.1500}")
+        if function == "by-owner" and ANY_REASON in self.model.cursors:
+            answer["next"] = json.loads(found)["next"]
+            self.model.cursors[answer["next"]] = self.model.cursors.pop(ANY_REASON)
         return answer
 
     def call(self, verb: str, function: str, arguments: Json) -> Json:
@@ -82,7 +85,7 @@ class Comparison:
         function, arguments = self.calls.query()
         answer = self.call("query", function, arguments)
         if function == "by-owner":
-            # This cursor is from another range.
+            # This cursor is from another range, and often from another list.
             self.call("query", function, arguments | {"cursor": self.cursor})
             while "next" in answer and not self.calls.one_in(4):
                 self.cursor = answer["next"]

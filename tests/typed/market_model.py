@@ -4,11 +4,12 @@ import base64
 import json
 from datetime import datetime
 from decimal import Decimal
+from functools import cached_property
 from pathlib import Path
 from random import Random
 from uuid import UUID
 
-from table_model import Json, Model, Refused, Table
+from table_model import ANY_REASON, Json, Model, Refused, Table
 
 DESCRIPTIONS = json.loads((Path(__file__).parent / "market/descriptions.json").read_text())
 # UTF-16 would sort the last two strings the other way round.
@@ -34,6 +35,11 @@ VALUES: dict[str, list[Json]] = {
 
 
 class Market(Model):
+    @cached_property
+    def cursors(self) -> dict[str, tuple[tuple[str, bool], bytes]]:
+        """The list and the position of each cursor that the machine has given. The newest one is `ANY_REASON` at first."""
+        return {}
+
     @property
     def lots(self) -> Table:
         return self.tables["lots"]
@@ -93,10 +99,10 @@ class Market(Model):
         return {self.keys[row]: self.lots.read(row) for row in self.lots.rows()}
 
     def on_by_owner(self, owner: str, reverse: bool, limit: int, cursor: str = "", **bounds: str) -> Json:
-        if limit == 0 or "!" in cursor:
+        scope, after = self.cursors.get(cursor, (None, b""))
+        if limit == 0 or (cursor and scope != (owner, reverse)):
             raise Refused(2)
         time, lots, found = datetime.fromisoformat, self.scan(0), []
-        after = base64.urlsafe_b64decode(cursor + "==")
         for ends, id in sorted((time(lot["ends"]), int(id)) for id, lot in lots.items() if lot["owner"] == owner):
             if ("start" in bounds and ends < time(bounds["start"])) or (
                 "end" in bounds and ends >= time(bounds["end"])
@@ -105,9 +111,12 @@ class Market(Model):
             entry = self.lots.entries(self.lots.row(str(id)), lots[str(id)])[0]
             place = entry.removeprefix(self.lots.indexes[0].prefix)
             if not cursor or (place < after if reverse else place > after):
-                found.append((str(id), base64.urlsafe_b64encode(place).decode().rstrip("=")))
+                found.append((str(id), place))
         page = found[:: -1 if reverse else 1][:limit]
-        return {"ids": [id for id, _ in page]} | ({"next": page[-1][1]} if len(found) > limit else {})
+        if len(found) <= limit:
+            return {"ids": [id for id, _ in page]}
+        self.cursors[ANY_REASON] = (owner, reverse), page[-1][1]
+        return {"ids": [id for id, _ in page], "next": ANY_REASON}
 
     def on_codes_below(self, end: str | None = None) -> list[str]:
         lots = self.scan(1)

@@ -34,7 +34,7 @@ class Deployment(Comparison):
 
     def rows(self) -> Store:
         lines = self.node.run("machine", "export", "market").split("\n")[1:-2]
-        return {exported_bytes(row["key"]): exported_bytes(row["value"]) for row in map(json.loads, lines)}
+        return {exported_bytes(row["key"]): exported_bytes(row["value"]) for row in map(json.loads, lines) if "key" in row}
 
     def import_rows(self, table: str, rows: list[Json]) -> None:
         """Leaves out the rows that the model refuses, since an import is not atomic."""
@@ -47,7 +47,7 @@ class Deployment(Comparison):
             lines.append(text({"key": key, "value": value}) + "\n")
         self.file.write_text("".join(lines), "utf-8")
         status = next(each for each in json.loads(self.run("table list market --json")) if each["name"] == table)
-        self.run(f"table import market {table} --table-version {status['version']}", self.file)
+        self.run(f"table import market {table} --update --table-version {status['version']}", self.file)
 
     def create(self, component: Path) -> None:
         self.run("machine create market --module", component)

@@ -6,6 +6,7 @@ Call the machine with `apply` and `query`, which treat globals and refusals as a
 import copy
 import enum
 import os
+import re
 import sys
 import types
 from collections.abc import Callable
@@ -204,6 +205,15 @@ def grant_access(value: bytes) -> None:
     granted = value
 
 
+def seal_cursor(scope: bytes, position: bytes) -> str:
+    return f"{scope.hex()}-{position.hex()}"
+
+
+def open_cursor(scope: bytes, cursor: str) -> bytes | None:
+    sealed = re.fullmatch(f"{scope.hex()}-((?:[0-9a-f]{{2}})*)", cursor)
+    return bytes.fromhex(sealed[1]) if sealed else None
+
+
 def of_caller(value: object) -> object:
     if verdict is not None:
         raise RuntimeError("the second part of a query has no caller: put what it needs into the verdict")
@@ -304,6 +314,7 @@ imports = module(
     types=types_,
     events=types.SimpleNamespace(Kind=Kind, emit=lambda *event: events.append(event)),
     access=types.SimpleNamespace(grant_access=grant_access, current_verdict=lambda: verdict),
+    cursors=types.SimpleNamespace(seal_cursor=seal_cursor, open_cursor=open_cursor),
     identity=types.SimpleNamespace(user=lambda: of_caller(None)),
     profile=types.SimpleNamespace(roles=lambda: of_caller([]), claims=lambda: of_caller("{}")),
     leases=types.SimpleNamespace(grant=grant, attach=lambda lease, key: attached[lease].append(key)),

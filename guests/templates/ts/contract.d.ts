@@ -89,6 +89,13 @@ declare module "statehouse:machine/access@0.1.0" {
   export function currentVerdict(): Uint8Array | undefined;
 }
 
+/** Turns positions of a stored machine into cursors that clients can neither read nor forge. */
+declare module "statehouse:machine/cursors@0.1.0" {
+  /** `scope` names the list to which the cursor belongs. */
+  export function sealCursor(scope: Uint8Array, position: Uint8Array): string;
+  export function openCursor(scope: Uint8Array, cursor: string): Uint8Array | undefined;
+}
+
 /** Of resident machines. */
 declare module "statehouse:machine/snapshot-stream@0.1.0" {
   export function write(chunk: Uint8Array): void;

@@ -36,7 +36,7 @@ func (b By[K, V, F, Next]) Get(from Reader, last F) (key K, value V, ok bool) {
 		return key, value, false
 	}
 	var first []byte
-	s.visit(from.view(), "", 2, func(_, stored []byte, row Row[K, V]) bool {
+	s.visit(s.index.scanner(from.view(), s.span, 2), func(_, stored []byte, row Row[K, V]) bool {
 		if t := s.index.table; ok {
 			panic(s.index.String() + " has two rows with this value, " + t.showKey(first) + " and " + t.showKey(stored) +
 				": change one with `statehouse table put`, or use Equal and All")
@@ -114,7 +114,7 @@ func (s Selection[K, V]) All(from Reader) iter.Seq2[K, V] {
 	return func(yield func(K, V) bool) {
 		view := from.view()
 		visited := visitedRows{view: view, writes: view.writes}
-		s.visit(view, "", scanRowsFirst, func(_, stored []byte, row Row[K, V]) bool {
+		s.visit(s.index.scanner(view, s.span, scanRowsFirst), func(_, stored []byte, row Row[K, V]) bool {
 			return !visited.add(stored) || yield(row.Key, row.Value)
 		})
 	}
@@ -122,7 +122,7 @@ func (s Selection[K, V]) All(from Reader) iter.Seq2[K, V] {
 
 // First returns the first row.
 func (s Selection[K, V]) First(from Reader) (key K, value V, ok bool) {
-	s.visit(from.view(), "", 1, func(_, _ []byte, row Row[K, V]) bool {
+	s.visit(s.index.scanner(from.view(), s.span, 1), func(_, _ []byte, row Row[K, V]) bool {
 		key, value, ok = row.Key, row.Value, true
 		return false
 	})
@@ -130,20 +130,21 @@ func (s Selection[K, V]) First(from Reader) (key K, value V, ok bool) {
 }
 
 // Page returns up to limit rows, and the cursor of the next page. The cursor is empty for the first page, and after the
-// last. It may come from a client, and never leads outside the selection. A malformed cursor or a limit below 1 refuses
+// last. It is opaque, and may come from a client. A cursor of another list, or a limit below 1, refuses
 // the input with [CodeInvalid]. A page whose cursor also names its end, as those of live lists do, may have twice the limit.
 func (s Selection[K, V]) Page(from Reader, cursor string, limit int) (rows []Row[K, V], next string) {
-	page := newPager(from.view(), cursor, limit)
-	s.visit(from.view(), cursor, page.expected(), func(entry, _ []byte, row Row[K, V]) bool {
+	entries := s.index.scanner(from.view(), s.span, 0)
+	page := newPager(&entries, s.index.prefixOf(s.span), cursor, limit)
+	s.visit(entries, func(entry, _ []byte, row Row[K, V]) bool {
 		rows = append(rows, row)
-		return page.add(entry[len(s.index.prefix):])
+		return page.add(entry)
 	})
 	return rows[:page.count], page.next
 }
 
-// visit calls each for the valid entries of a cursor, with the row's key in the store, until that returns false.
-func (s Selection[K, V]) visit(view *View, cursor string, expected int, each func(entry, stored []byte, row Row[K, V]) bool) {
-	entries, value := s.index.scanner(view, s.span, cursor, expected), new(V)
+// visit calls each for the valid entries of a scanner, with the row's key in the store, until that returns false.
+func (s Selection[K, V]) visit(entries scanner, each func(entry, stored []byte, row Row[K, V]) bool) {
+	view, value := entries.view, new(V)
 	for entry, ok := entries.next(); ok; entry, ok = entries.next() {
 		row, exists := s.index.rowOf(view, entry.Key)
 		if !exists {
@@ -194,7 +195,7 @@ func (i *index) bounded(s span, value reflect.Value, isStart, isAfter bool) span
 	return s
 }
 
-func (i *index) scanner(view *View, s span, cursor string, limit int) scanner {
+func (i *index) scanner(view *View, s span, limit int) scanner {
 	prefix := i.prefixOf(s)
 	if !i.isReady(view) {
 		view.raise(notReady(i.String()))
@@ -202,11 +203,7 @@ func (i *index) scanner(view *View, s span, cursor string, limit int) scanner {
 	if s.end == nil {
 		s.end = prefixEnd(prefix)
 	}
-	entries := scanner{view: view, start: greater(prefix, s.start), end: s.end, isReverse: s.isReverse, limit: limit}
-	if cursor != "" {
-		entries.narrow(i.prefix, cursor)
-	}
-	return entries
+	return scanner{view: view, start: greater(prefix, s.start), end: s.end, isReverse: s.isReverse, limit: limit}
 }
 
 // visitedRows has the keys that a loop has visited. No row can come twice before a write, so a list suffices until then.

@@ -286,6 +286,12 @@ class _Transaction:
     def current_verdict(self) -> bytes | None:
         return self._host.current_verdict()
 
+    def seal_cursor(self, scope: bytes, position: bytes) -> str:
+        return self._host.seal_cursor(scope, position)
+
+    def open_cursor(self, scope: bytes, cursor: str) -> bytes | None:
+        return self._host.open_cursor(scope, cursor)
+
     def messages(self) -> Messages:
         return self
 

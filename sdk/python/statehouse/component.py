@@ -38,6 +38,17 @@ _PROFILE = "wit_world.imports.profile"
 _REQUESTS = "wit_world.imports.requests"
 # And for this one, which needs cluster version 11.
 _ACCESS = "wit_world.imports.access"
+# And for this one, which needs cluster version 12.
+_CURSORS = "wit_world.imports.cursors"
+
+
+def _cursors() -> ModuleType:
+    if bindings := sys.modules.get(_CURSORS):
+        return bindings
+    raise RuntimeError(
+        f"the component was built without cursors: add the comment `# Uses {_CURSORS}.` to "
+        "machine.py, and check that wit/machine.wit has the interface `cursors`"
+    )
 
 
 def _requests() -> ModuleType:
@@ -179,6 +190,14 @@ class _NodeImports:
 
     def scan(self, start: bytes, end: bytes, limit: int, backward: bool) -> list[tuple[bytes, bytes]]:
         return [(pair.key, pair.value) for pair in self._scan(start, end, limit, backward)]
+
+    def seal_cursor(self, scope: bytes, position: bytes) -> str:
+        cursor: str = _cursors().seal_cursor(scope, position)
+        return cursor
+
+    def open_cursor(self, scope: bytes, cursor: str) -> bytes | None:
+        position: bytes | None = _cursors().open_cursor(scope, cursor)
+        return position
 
     def messages(self) -> Messages:
         if self._messages is None:

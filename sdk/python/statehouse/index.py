@@ -116,8 +116,9 @@ class Index(Generic[K, V]):
 
         A page whose cursor also names its end, as those of live lists do, may have twice as many.
         """
-        request = PageRequest(self.key_prefix, cursor, limit)
-        low, high = request.narrow(*self._span(values, bounds), bool(bounds.get("reverse")))
+        span = self._span(values, bounds)
+        request = PageRequest(self._prefix_of(values), bool(bounds.get("reverse")), cursor, limit)
+        low, high = request.narrow(*span)
         return request.page(list(self._rows(low, high, bounds, request.count)))
 
     def _select(
@@ -137,7 +138,7 @@ class Index(Generic[K, V]):
         if len(values) + has_range > len(self.fields):
             raise TypeError(f"{self} has no field for {'a range' if has_range else 'the last value'}")
         self.check_ready()
-        low = equal = self.key_prefix + b"".join(map(self._encode, self.fields, values))
+        low = equal = self._prefix_of(values)
         high = end_of(equal)
         if has_range:
             field = self.fields[len(values)]
@@ -153,6 +154,9 @@ class Index(Generic[K, V]):
                 high = equal + self._encode(field, end)
         # The host refuses longer bounds, and no entry could tell them apart.
         return low[: KEY_BYTES_MAX + 1], high[: KEY_BYTES_MAX + 1]
+
+    def _prefix_of(self, values: tuple[object, ...]) -> bytes:
+        return self.key_prefix + b"".join(map(self._encode, self.fields, values))
 
     def _encode(self, field: Field, value: object) -> bytes:
         try:

@@ -494,11 +494,12 @@ class Table(Generic[K, V]):
         self, *, limit: int, cursor: str | None = None, **bounds: Unpack[KeyBounds[K]]
     ) -> Page[K, V]:
         """Returns a page in the order of the keys, with the same cursors and result as `Index.page`."""
-        return self._page(PageRequest(self.key_prefix, cursor, limit), bounds)
+        prefix = self._store_prefix(bounds["prefix"]) if "prefix" in bounds else self.key_prefix
+        return self._page(PageRequest(prefix, bool(bounds.get("reverse")), cursor, limit), bounds)
 
     def _page(self, request: PageRequest, bounds: KeyBounds[K]) -> Page[K, V]:
         reverse = bool(bounds.get("reverse"))
-        rows = cursor.scan(*request.narrow(*self._bounds(bounds), reverse), reverse, request.count)
+        rows = cursor.scan(*request.narrow(*self._bounds(bounds)), reverse, request.count)
         return request.page([(stored, self.read_item(stored, row, False)) for stored, row in rows])
 
     def _bounds(self, span: KeyBounds[K]) -> tuple[bytes, bytes]:

@@ -385,6 +385,14 @@ class _Call:
     def current_verdict(self) -> bytes | None:
         return self.origin.verdict
 
+    def seal_cursor(self, scope: bytes, position: bytes) -> str:
+        """Like a node's cursors, these open only in their own scope, but they are not encrypted."""
+        return f"{scope.hex()}-{position.hex()}"
+
+    def open_cursor(self, scope: bytes, cursor: str) -> bytes | None:
+        sealed = re.fullmatch(f"{scope.hex()}-((?:[0-9a-f]{{2}})*)", cursor)
+        return bytes.fromhex(sealed[1]) if sealed else None
+
     def messages(self) -> Messages:
         return self
 

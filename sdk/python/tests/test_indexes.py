@@ -66,7 +66,7 @@ def filled(load: Load, options: str = OPTIONS, count: int = 6) -> Host:
         ("list(teams.keys(after='a', limit=2))", [5, 3]),
         ("list(teams.keys(limit=0)), list(teams.keys('x' * 70_000))", ([], [])),
         ("[user.age for user in teams.values('b')]", [45, 47, 49]),
-        ("list(dict(teams.page('b', limit=5, cursor=teams.page('a', limit=1).cursor).rows))", [5, 3, 1]),
+        ("list(dict(teams.page('b', limit=5, cursor=teams.page('b', limit=1).cursor).rows))", [3, 1]),
         ("users.by('email').get('u3')[0], users.by('email').get('u')", (3, None)),
         ("users.insert(User(None, '', 0)), users.by('email').get(None)", (7, None)),
         ("users.delete(6), users.next_id(), users.count()", (None, 7, 5)),

@@ -24,7 +24,7 @@ use crate::machine::outcome::Context;
 use crate::machine::overlay::{Overlay, Write};
 use crate::machine::principal::Principal;
 use crate::machine::quota::{Owned, Owner, Owners, Quota};
-use crate::machine::random::{RandomKey, SecretSeed};
+use crate::machine::random::{RandomKey, RecordedKeys, SecretSeed};
 use crate::machine::settings::{Setting, Settings};
 use crate::machine::state_size;
 use crate::machine::view::{Direction, Span, Table, View};
@@ -185,8 +185,7 @@ struct CallData {
     version: ClusterVersion,
     /// Whether the machine is resident, so that the host cannot undo an input that the guest has accepted.
     is_resident: bool,
-    /// In a replay, which lacks the secret seed: the key that the batch had.
-    recorded_key: Option<RandomKey>,
+    recorded_keys: RecordedKeys,
     save_to: Option<Box<dyn std::io::Write + Send>>,
     restore_from: Option<Box<dyn Read + Send>>,
     /// With short reads: the most bytes that the next one returns.
@@ -213,10 +212,10 @@ impl CallState {
         self
     }
 
-    /// The same for the second part of the query `request`.
+    /// The same for the second part of a query.
     #[doc(hidden)]
-    pub fn with_verdict(mut self, verdict: Bytes, request: &[u8]) -> CallState {
-        self.0.part = QueryPart::second(verdict, request);
+    pub fn with_verdict(mut self, verdict: Bytes) -> CallState {
+        self.0.part = QueryPart::Second(verdict);
         self
     }
 
@@ -294,7 +293,7 @@ impl CallState {
             owners: Owners::default(),
             version: ClusterVersion::FIRST,
             is_resident: false,
-            recorded_key: None,
+            recorded_keys: RecordedKeys::default(),
             save_to: None,
             restore_from: None,
             short_read_bytes: None,
@@ -373,25 +372,29 @@ impl CallState {
         Ok(InstanceRule::from_row(self.0.overlay.get(Table::Leases, ISOLATION_ROW)?.as_deref()))
     }
 
-    /// The key of the current call's random bytes; `None` if the machine has no secret seed.
+    /// The key of the current call's random bytes; `None` if the machine has no secret seed. A query is not
+    /// replicated, so its key comes from `entropy`.
     #[doc(hidden)]
-    pub fn random_key(&self) -> Result<Option<RandomKey>, Fault> {
+    pub fn random_key(&self, entropy: impl FnOnce() -> RandomKey) -> Result<Option<RandomKey>, Fault> {
         let (Context { index, time, .. }, seed) = (self.0.context, || SecretSeed::of_call(&self.0.overlay));
         Ok(match self.0.purpose {
-            Purpose::Apply if self.0.recorded_key.is_some() => self.0.recorded_key,
-            Purpose::Apply => seed()?.map(|seed| seed.batch_key(index, time)),
-            Purpose::Query => {
-                let reader = match &self.0.part {
-                    QueryPart::Second { reader, .. } => reader,
-                    QueryPart::First | QueryPart::Granted(_) => self.principal().account(),
-                };
-                seed()?.map(|seed| seed.query_key(index, reader))
-            }
             Purpose::Save | Purpose::Restore => None,
+            _ if self.0.recorded_keys.random.is_some() => self.0.recorded_keys.random,
+            Purpose::Apply => seed()?.map(|seed| seed.batch_key(index, time)),
+            Purpose::Query => seed()?.map(|_| entropy()),
         })
     }
 
-    /// Records that the current call draws random bytes. Those of a query depend on its user.
+    /// The key of the machine's cursors; `None` if the machine has no secret seed.
+    #[doc(hidden)]
+    pub fn cursor_key(&self) -> Result<Option<[u8; 32]>, Fault> {
+        match self.0.recorded_keys.cursors {
+            Some(key) => Ok(Some(key)),
+            None => Ok(SecretSeed::of_call(&self.0.overlay)?.map(|seed| seed.cursor_key())),
+        }
+    }
+
+    /// Records that the current call draws random bytes. Those of a query are for its caller alone.
     #[doc(hidden)]
     pub fn note_random(&mut self) {
         self.note_volatile();
@@ -400,10 +403,10 @@ impl CallState {
         }
     }
 
-    /// Lets a replayed batch draw the random bytes that it drew in production.
+    /// Lets a replayed call get the random bytes and the cursors that it got in production.
     #[doc(hidden)]
-    pub fn set_recorded_key(&mut self, key: Option<RandomKey>) {
-        self.0.recorded_key = key;
+    pub fn set_recorded_keys(&mut self, keys: RecordedKeys) {
+        self.0.recorded_keys = keys;
     }
 
     /// The rows that the current call has written, without its events. Used to compare runs.
@@ -787,7 +790,7 @@ impl CallState {
     pub(super) fn next_lineage(&mut self, entry: &Entry) -> Result<Bytes, Fault> {
         let Some(lineage) = self.0.lineage else { return Ok(Bytes::new()) };
         // Only a secret seed tells the keys of this machine from those of another cluster's.
-        if self.0.version < ClusterVersion::LINEAGES || self.random_key()?.is_none() {
+        if self.0.version < ClusterVersion::LINEAGES || self.random_key(RandomKey::default)?.is_none() {
             return Ok(Bytes::new());
         }
 
@@ -830,7 +833,7 @@ impl CallState {
     #[doc(hidden)]
     pub fn verdict(&self) -> Option<&Bytes> {
         match &self.0.part {
-            QueryPart::Second { verdict, .. } => Some(verdict),
+            QueryPart::Second(verdict) => Some(verdict),
             QueryPart::First | QueryPart::Granted(_) => None,
         }
     }

@@ -24,6 +24,13 @@ pub const SEED_ROW: &[u8] = prefixes::SEED;
 /// The key from which the random bytes of one batch or query are derived.
 pub type RandomKey = [u8; 32];
 
+/// The keys for a copy of a machine that must repeat its results, and may lack its seed.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RecordedKeys {
+    pub random: Option<RandomKey>,
+    pub cursors: Option<[u8; 32]>,
+}
+
 /// A machine's secret seed.
 pub struct SecretSeed([u8; 32]);
 
@@ -54,9 +61,9 @@ impl SecretSeed {
         self.derive(b"batch", index, &time_ms.to_be_bytes())
     }
 
-    /// Each user has another key, so that no user can repeat the draws of another's query.
-    pub(super) fn query_key(&self, index: u64, user: &str) -> RandomKey {
-        self.derive(b"query", index, user.as_bytes())
+    /// The key with which the host seals the machine's cursors.
+    pub fn cursor_key(&self) -> [u8; 32] {
+        self.derive(b"cursr", 0, &[])
     }
 
     /// The idempotency key of a webhook or request with this lineage. Nobody else can predict it.

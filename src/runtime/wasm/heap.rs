@@ -48,10 +48,16 @@ pub(super) fn marked(component: &[u8]) -> Cow<'_, [u8]> {
 }
 
 /// The fuel of each operator. Those that call the engine cost about as many instructions as take their time.
+///
+/// Released engines charged 1 for those that cost 8 here. A higher price could keep an input that they
+/// completed from completing within the budget of a replay.
 pub(super) fn operator_cost() -> OperatorCost {
     let mut cost = OperatorCost::new();
     (cost.Throw, cost.ThrowRef, cost.TryTable) = (255, 255, 4);
     (cost.variable.array_new_elem_per_element, cost.variable.array_init_elem_per_element) = (100, 100);
+    (cost.RefFunc, cost.MemoryGrow, cost.TableGrow, cost.DataDrop, cost.ElemDrop) = (8, 8, 8, 8, 8);
+    // A field with a function calls the engine, but most fields have none.
+    cost.StructSet = 2;
     cost
 }
 

@@ -12,7 +12,8 @@ use super::bindings::{
     Level, Pair, WitEventKind, WitLeaseFailure, WitOutcome, WitRequest, WitResponse, WitSendFailure,
     WitStatus,
 };
-use super::limits::{BYTE_FUEL, ITEM_FUEL};
+use super::cursors;
+use super::limits::{BYTE_FUEL, CIPHER_FUEL, ITEM_FUEL};
 use super::store_data::{Caller, Data, Returned, charge, charge_call};
 use crate::id::ClusterVersion;
 use crate::machine::call::{CallError, CallState, LeaseFailure, LogLevel};
@@ -37,6 +38,11 @@ pub const OPTIONAL_IMPORTS: &[OptionalImport] = &[
         name: "access",
         functions: &["grant-access", "current-verdict"],
         since: ClusterVersion::SEPARATION,
+    },
+    OptionalImport {
+        name: "cursors",
+        functions: &["seal-cursor", "open-cursor"],
+        since: ClusterVersion::SEALED_CURSORS,
     },
     OptionalImport { name: "identity", functions: &["user"], since: ClusterVersion::IDENTITY },
     OptionalImport {
@@ -74,6 +80,7 @@ pub fn link_host(linker: &mut Linker<Data>) -> Result<()> {
 /// Links the imports that only the world `stored` has.
 pub fn link_store(linker: &mut Linker<Data>) -> Result<()> {
     link_access(linker)?;
+    link_cursors(linker)?;
     link_process(linker)?;
     let mut store = linker.instance("statehouse:machine/store@0.1.0")?;
     store.func_wrap("get", |caller: Caller, (key,): (WasmList<u8>,)| get(caller, &key))?;
@@ -212,6 +219,24 @@ fn link_access(linker: &mut Linker<Data>) -> Result<()> {
         let verdict = caller.data_mut().call_state()?.verdict().map(|verdict| verdict.to_vec());
         charge_call(&mut caller, verdict.as_ref().map_or(0, Vec::len))?;
         Ok((verdict,))
+    })
+}
+
+fn link_cursors(linker: &mut Linker<Data>) -> Result<()> {
+    /// Charges for a call, and returns the machine's key.
+    fn key(caller: &mut Caller, bytes: usize) -> Result<[u8; 32]> {
+        let key = call(caller, bytes, |state| Ok(state.cursor_key()?))?;
+        charge(caller, CIPHER_FUEL)?;
+        Ok(key.unwrap_or(caller.data().wasi.seed()))
+    }
+    let mut instance = linker.instance("statehouse:machine/cursors@0.1.0")?;
+    instance.func_wrap("seal-cursor", |mut caller: Caller, (scope, position): (Vec<u8>, Vec<u8>)| {
+        let key = key(&mut caller, scope.len() + position.len())?;
+        Ok((cursors::seal(&key, &scope, position),))
+    })?;
+    instance.func_wrap("open-cursor", |mut caller: Caller, (scope, cursor): (Vec<u8>, String)| {
+        let key = key(&mut caller, scope.len() + cursor.len())?;
+        Ok((cursors::open(&key, &scope, &cursor),))
     })
 }
 

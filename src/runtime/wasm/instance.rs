@@ -276,7 +276,7 @@ impl Instance for WasmInstance {
             return (call_state, Ending::Fault(fault));
         }
         let first = self.live.query(call_state, view, request, self.settings.query);
-        continue_query(first, request, |call_state| {
+        continue_query(first, |call_state| {
             match Live::make(&self.module, self.seed, self.settings.memory_bytes_max) {
                 Ok(mut live) => live.query(call_state, view, request, self.settings.query),
                 Err(fault) => (call_state, Ending::Fault(fault)),

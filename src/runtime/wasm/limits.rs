@@ -29,6 +29,8 @@ pub const CALL_FUEL: u64 = 500;
 pub const BYTE_FUEL: u64 = 1;
 /// Fuel for each pair, key or value in a host call that handles many.
 pub const ITEM_FUEL: u64 = 300;
+/// Further fuel for sealing or opening a cursor.
+pub(super) const CIPHER_FUEL: u64 = 2_000;
 /// Maximum size of one host call's arguments in the host's memory, in bytes. Only `get-many` with very long
 /// keys can come near: the largest other arguments are a value of 4 MiB and its key.
 pub const HOSTCALL_BYTES_MAX: usize = 8 << 20;

@@ -2,7 +2,7 @@
 //!
 //! Promises: the outcome of an input is a function of the component, the call state and the earlier calls
 //! into the same instance. An outcome contains no text, path, address or time of this computer. A guest
-//! cannot take the node down. Must never create a `wasmtime::Config` outside [`engine`], give guests a clock
+//! cannot take the node down. Must never create a `wasmtime::Config` outside [`engine`], give inputs a clock
 //! or random numbers that are not derived from the log, or parse the text format.
 //!
 //! # Layout
@@ -15,7 +15,7 @@
 //!   warm instances for queries; `parts`: the second part of a query with an access function
 //! - `shared`: compiles a component in parts, for development; `prepare`: rewrites components during a build;
 //!   `binary`: the sections that these rewrite
-//! - `heap`: the rules for WasmGC and exceptions
+//! - `heap`: the rules for WasmGC and exceptions; `cursors`: seals the cursors of pages
 //! - `epoch`: advances wasmtime's epochs, which enforce time limits
 //! - `bindings`: the types of the contract; `host`: its functions; `wasi`: the small deterministic part of
 //!   WASI; `store_data`: the data in an instance's wasmtime store
@@ -33,6 +33,7 @@ pub mod validate;
 
 mod binary;
 mod bindings;
+mod cursors;
 mod epoch;
 mod heap;
 mod host;

@@ -9,12 +9,11 @@ use crate::machine::guest::Ending;
 /// another instance. The log lines and the fuel are then those of both parts.
 pub(super) fn continue_query(
     (mut call_state, ending): (CallState, Ending),
-    request: &[u8],
     run_second: impl FnOnce(CallState) -> (CallState, Ending),
 ) -> (CallState, Ending) {
     let Some(verdict) = access::granted(&mut call_state, &ending) else { return (call_state, ending) };
     let (lines, fuel) = (call_state.take_log_lines(), last_query_fuel());
-    let (mut call_state, ending) = run_second(call_state.with_verdict(verdict, request));
+    let (mut call_state, ending) = run_second(call_state.with_verdict(verdict));
     call_state.prepend_log_lines(lines);
     QUERY_FUEL_USED.set(fuel.saturating_add(last_query_fuel()));
     (call_state, ending)

@@ -174,7 +174,7 @@ impl QueryPool {
         budget: Budget,
     ) -> (CallState, Ending) {
         let run = |call_state| self.run_part(call_state, view, request, budget);
-        continue_query(run(call_state), request, run)
+        continue_query(run(call_state), run)
     }
 
     fn run_part(
@@ -206,7 +206,7 @@ impl QueryPool {
         budget: Budget,
     ) -> (CallState, Ending) {
         let run = |call_state| self.run_part_fresh(call_state, view, request, budget);
-        continue_query(run(call_state), request, run)
+        continue_query(run(call_state), run)
     }
 
     fn run_part_fresh(

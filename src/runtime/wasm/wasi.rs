@@ -1,15 +1,15 @@
 //! The small part of WASI that language runtimes need, made deterministic.
 //!
-//! Clocks show the log's time, which stands still during a call. Random bytes are derived from the machine's
-//! seed and the input's position in the log. Standard output and error go to the node's log. There are no
-//! arguments, no environment variables, no files, and nothing to wait for: all other functions of an allowed
-//! interface trap when they are called. So do all functions of the network, for components that may import
-//! it.
+//! Clocks show the log's time, which stands still during a call. An input's random bytes are derived from the
+//! machine's seed and the input's position in the log, and those of a query from the system's entropy.
+//! Standard output and error go to the node's log. There are no arguments, no environment variables, no
+//! files, and nothing to wait for: all other functions of an allowed interface trap when they are called. So
+//! do all functions of the network, for components that may import it.
 //!
 //! During instantiation the time is zero and the random bytes are constant, because the batch is not known
 //! yet.
 //!
-//! Must never use a clock, entropy, a file or a socket of this computer.
+//! Must never use a clock, a file or a socket of this computer, nor its entropy for an input.
 
 use wasmtime::component::{ComponentType, Linker, LinkerInstance, Lower, Resource, ResourceType, WasmList};
 use wasmtime::{Result, bail};
@@ -18,6 +18,7 @@ use super::store_data::{Caller, Data, charge_call};
 use crate::error::Fault;
 use crate::machine::call::limits::LOG_LINE_BYTES_MAX;
 use crate::machine::call::{CallError, CallState, LogLevel};
+use crate::time;
 
 /// The interfaces of WASI 0.2 that a component may import. Those not listed are refused at upload.
 pub const ALLOWED: &[&str] = &[
@@ -122,6 +123,11 @@ impl Wasi {
         }
     }
 
+    /// Takes the place of the secret seed, for a machine without one.
+    pub fn seed(&self) -> [u8; 32] {
+        self.seed
+    }
+
     /// Begins a call.
     pub fn begin(&mut self, time_ms: u64, occasion: RandomScope) {
         self.time_ms = time_ms;
@@ -167,7 +173,7 @@ impl Wasi {
         let stream = match &mut self.random {
             Some(stream) => stream,
             unused => {
-                let key = call_state.map(CallState::random_key).transpose()?.flatten();
+                let key = call_state.map(|state| state.random_key(time::secret)).transpose()?.flatten();
                 unused.insert(random_stream(&key.unwrap_or(self.seed), self.occasion))
             }
         };

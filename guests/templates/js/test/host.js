@@ -97,6 +97,15 @@ export function currentVerdict() {
   return verdict?.slice();
 }
 
+export function sealCursor(scope, position) {
+  return [scope, position].map((bytes) => Buffer.from(bytes).toString("hex")).join("-");
+}
+
+export function openCursor(scope, cursor) {
+  const position = new Uint8Array(Buffer.from(cursor.split("-")[1] ?? "", "hex"));
+  return sealCursor(scope, position) === cursor ? position : undefined;
+}
+
 function askForCaller(subject) {
   if (verdict) throw new Error(`the second part of a query has no ${subject}: put what it needs into the verdict`);
   call?.run.note(subject);

@@ -8,6 +8,8 @@
 mod access;
 mod caller;
 mod coverage;
+#[cfg(feature = "typed")]
+mod cursors;
 mod delivery;
 mod globals;
 mod guest;
@@ -25,6 +27,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 pub(crate) use self::access::{current_verdict, grant_access};
 use self::caller::{CALLER, Caller};
 pub(crate) use self::caller::{claims, roles, user};
+#[cfg(feature = "typed")]
+pub(crate) use self::cursors::{open_cursor, seal_cursor};
 use self::guest::{Guest, Input, ResidentGuest, StoredGuest};
 pub use self::outbox::{Entry, EntryKind};
 pub use self::replay::Replay;

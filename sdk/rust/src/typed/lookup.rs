@@ -234,8 +234,8 @@ impl<K: Key, V: Type, F> IndexLookup<K, V, F> {
         }
     }
 
-    /// Up to `limit` rows after a cursor, and the next cursor if more rows follow. A cursor is safe in a URL,
-    /// and never leads out of the selection. A malformed one, or a limit of 0, refuses the call with code 2.
+    /// Up to `limit` rows after a cursor, and the next cursor if more rows follow. A cursor is opaque, and
+    /// safe in a URL. A cursor of another list, or a limit of 0, refuses the call with code 2.
     /// A page whose cursor also names its end, as those of live lists do, may have twice as many rows.
     pub fn page(
         self,
@@ -243,12 +243,12 @@ impl<K: Key, V: Type, F> IndexLookup<K, V, F> {
         cursor: Option<String>,
         limit: u32,
     ) -> (Vec<(K, V)>, Option<String>) {
-        let prefix = self.table.layout.indexes[self.selection.number].prefix;
-        let Some(request) = PageRequest::new(view, prefix, cursor.as_deref(), limit) else {
+        let Selection { prefix, is_reversed, .. } = &self.selection;
+        let Some(request) = PageRequest::new(view, prefix, *is_reversed, cursor.as_deref(), limit) else {
             return (Vec::new(), None);
         };
         let mut rows = IndexRows { visited: None, ..self.iter(view) };
-        request.narrow(&mut rows.scan, rows.is_reversed);
+        request.narrow(&mut rows.scan);
         request.read(|| rows.next().map(|row| (row, std::mem::take(&mut rows.entry))))
     }
 }

@@ -1,35 +1,71 @@
 //! Pages of tables and indexes. A cursor is `AFTER`, or `AFTER~THROUGH` for a page that keeps its end.
 
-use statehouse_codec::base64;
-
+#[cfg(target_family = "wasm")]
+use self::bindings::{open_cursor, seal_cursor};
 use super::SharedView;
-use super::layout::KEY_BYTES_MAX;
 use super::runtime::bad_call;
 use super::scan::{Scan, successor};
+#[cfg(not(target_family = "wasm"))]
+use crate::testing::{open_cursor, seal_cursor};
+
+/// Only the code that reads pages reaches these bindings, so no other component imports `cursors`.
+#[cfg(target_family = "wasm")]
+mod bindings {
+    wit_bindgen::generate!({
+        path: "wit",
+        generate_all,
+        inline: "package statehouse:rust;
+            world cursors-only { import statehouse:machine/cursors@0.1.0; }",
+        world: "statehouse:rust/cursors-only",
+        // The helper is a static, which would change the bytes of components that do not use this import.
+        disable_custom_section_link_helpers: true,
+    });
+
+    // These two share their object file with the section that describes the import, so the linker keeps it.
+    #[inline(never)]
+    pub fn seal_cursor(scope: &[u8], position: &[u8]) -> String {
+        statehouse::machine::cursors::seal_cursor(scope, position)
+    }
+
+    #[inline(never)]
+    pub fn open_cursor(scope: &[u8], cursor: &str) -> Option<Vec<u8>> {
+        statehouse::machine::cursors::open_cursor(scope, cursor)
+    }
+}
 
 /// A cursor and a limit, for the store's keys with a prefix.
 pub(super) struct PageRequest {
-    prefix_len: usize,
+    /// The prefix, and a byte for the direction.
+    scope: Vec<u8>,
+    is_reversed: bool,
     after: Option<Vec<u8>>,
     through: Option<Vec<u8>>,
     limit: u32,
 }
 
 impl PageRequest {
-    /// Refuses the call if the cursor is malformed, or the limit is 0.
-    pub fn new(view: &SharedView, prefix: &[u8], cursor: Option<&str>, limit: u32) -> Option<PageRequest> {
-        let cursor = cursor.unwrap_or_default();
+    /// Refuses the call if the cursor is not from this list, or the limit is 0.
+    pub fn new(
+        view: &SharedView,
+        prefix: &[u8],
+        is_reversed: bool,
+        cursor: Option<&str>,
+        limit: u32,
+    ) -> Option<PageRequest> {
+        let (cursor, scope) = (cursor.unwrap_or_default(), [prefix, &[is_reversed.into()]].concat());
         let (after, through) = cursor.split_once('~').unwrap_or((cursor, ""));
-        let key_at =
-            |part: &str| if part.is_empty() { Some(None) } else { read_cursor(prefix, part).map(Some) };
-        let message = match (key_at(after), key_at(through)) {
-            _ if limit == 0 => "a page's limit is 0: ask for at least 1 row",
-            (Some(after), Some(through)) => {
-                return Some(PageRequest { prefix_len: prefix.len(), after, through, limit });
-            }
-            _ => "the cursor is malformed: pass that of the former page, or none",
+        let key_at = |part: &str| match part {
+            "" => Some(None),
+            _ => open_cursor(&scope, part).map(|position| Some([prefix, &position].concat())),
         };
-        view.refuse(bad_call(message.into()));
+        let message = match (key_at(after), key_at(through)) {
+            _ if limit == 0 => "a page's limit is 0: ask for at least 1 row".into(),
+            (Some(after), Some(through)) => {
+                return Some(PageRequest { scope, is_reversed, after, through, limit });
+            }
+            _ => format!("the cursor \"{cursor:.60}\" is not from this list: begin again without a cursor"),
+        };
+        view.refuse(bad_call(message));
         None
     }
 
@@ -39,8 +75,8 @@ impl PageRequest {
     }
 
     /// Leaves out the keys that the cursor does not select.
-    pub fn narrow(&self, scan: &mut Scan, is_reversed: bool) {
-        if is_reversed {
+    pub fn narrow(&self, scan: &mut Scan) {
+        if self.is_reversed {
             scan.narrow(self.through.clone(), self.after.clone());
         } else {
             scan.narrow(self.after.as_deref().map(successor), self.through.as_deref().map(successor));
@@ -65,36 +101,10 @@ impl PageRequest {
     }
 
     fn cursor_after(&self, key: &[u8]) -> String {
-        let after = write_cursor(&key[self.prefix_len..]);
+        let seal = |key: &[u8]| seal_cursor(&self.scope, &key[self.scope.len() - 1..]);
         match &self.through {
-            Some(through) => after + "~" + &write_cursor(&through[self.prefix_len..]),
-            None => after,
+            Some(through) => seal(key) + "~" + &seal(through),
+            None => seal(key),
         }
     }
-}
-
-/// Exchanges the two characters in which base64 and base64url differ, so that each refuses the other's.
-fn swap_alphabet(byte: u8) -> char {
-    match byte {
-        b'+' => '-',
-        b'-' => '+',
-        b'/' => '_',
-        b'_' => '/',
-        _ => byte.into(),
-    }
-}
-
-fn write_cursor(position: &[u8]) -> String {
-    let mut text = Vec::new();
-    base64::encode(position, &mut text);
-    text.into_iter().take_while(|byte| *byte != b'=').map(swap_alphabet).collect()
-}
-
-/// The store's key for one part of a cursor.
-fn read_cursor(prefix: &[u8], cursor: &str) -> Option<Vec<u8>> {
-    if cursor.ends_with('=') || prefix.len() + cursor.len() * 3 / 4 > KEY_BYTES_MAX {
-        return None;
-    }
-    let padded = cursor.bytes().chain(*b"===").take(cursor.len().next_multiple_of(4));
-    Some([prefix, &base64::decode(&padded.map(swap_alphabet).collect::<String>())?].concat())
 }

@@ -130,7 +130,8 @@ impl<K: Key, V: Type> Table<K, V> {
     /// it with `rev`.
     pub fn iter<'a>(&self, view: &'a SharedView) -> Rows<'a, K, V> {
         self.claim(view);
-        Rows { table: Table { ..*self }, scan: Scan::new(view, self.layout.row_key(&[]), self.layout.end()) }
+        let scan = Scan::new(view, self.layout.row_key(&[]), self.layout.end());
+        Rows { table: Table { ..*self }, scan, key_prefix: Vec::new() }
     }
 
     /// Up to `limit` rows after a key, or from the first row on. Pass the last key to get the next page.
@@ -273,6 +274,8 @@ pub fn scratch<T>(row: T) -> T {
 pub struct Rows<'a, K, V> {
     table: Table<K, V>,
     scan: Scan<'a>,
+    /// The encoded first parts that all keys have.
+    key_prefix: Vec<u8>,
 }
 
 impl<K: Key, V: Type> Rows<'_, K, V> {
@@ -295,9 +298,10 @@ impl<K: Key, V: Type> Rows<'_, K, V> {
     }
 
     /// Keeps the rows whose tuple key begins with one value, or with a shorter tuple.
-    pub fn prefix<const N: usize>(self, prefix: impl Prefix<K, N>) -> Self {
-        let mut start = self.table.layout.row_key(&[]);
-        prefix.write_prefix(&mut start);
+    pub fn prefix<const N: usize>(mut self, prefix: impl Prefix<K, N>) -> Self {
+        self.key_prefix.clear();
+        prefix.write_prefix(&mut self.key_prefix);
+        let start = self.table.layout.row_key(&self.key_prefix);
         let end = after_prefix(&start);
         self.narrow(Some(start), end)
     }
@@ -314,11 +318,12 @@ impl<K: Key, V: Type> Rows<'_, K, V> {
     }
 
     fn read_page(self, cursor: Option<&str>, limit: u32, is_reversed: bool) -> (Vec<(K, V)>, Option<String>) {
-        let Rows { table, mut scan } = self;
-        let Some(request) = PageRequest::new(scan.view, &table.layout.row_key(&[]), cursor, limit) else {
+        let Rows { table, mut scan, key_prefix } = self;
+        let prefix = table.layout.row_key(&key_prefix);
+        let Some(request) = PageRequest::new(scan.view, &prefix, is_reversed, cursor, limit) else {
             return (Vec::new(), None);
         };
-        request.narrow(&mut scan, is_reversed);
+        request.narrow(&mut scan);
         request.read(|| {
             let (key, stored) = if is_reversed { scan.next_back() } else { scan.next() }?;
             Some((table.row(&key, &stored), key))

@@ -34,7 +34,7 @@ use crate::machine::guest::{Components, Ending, Guest, Input, Instance, QueryVie
 use crate::machine::outbox::Origin;
 use crate::machine::outcome::{Context, HostCode, Outcome, OutcomeAt};
 use crate::machine::overlay::Write;
-use crate::machine::random::RandomKey;
+use crate::machine::random::{RandomKey, RecordedKeys};
 use crate::machine::resident::{Halt, Reader, Resident, Sink};
 use crate::machine::stored::Stored;
 use crate::machine::table_edits::guest_command;
@@ -125,6 +125,11 @@ impl Shadow {
     /// Sets the keys of batches' random numbers, for a copy that lacks the machine's secret seed.
     pub(crate) fn add_random_keys(&mut self, keys: &[(Index, RandomKey)]) {
         self.components.records.lock().random_keys.extend(keys.iter().copied());
+    }
+
+    /// Likewise sets the key of the machine's cursors.
+    pub(crate) fn set_cursor_key(&mut self, key: Option<[u8; 32]>) {
+        self.components.records.lock().cursor_key = key;
     }
 
     /// Applies the batch at `index`, which must be above that of the last one.
@@ -385,9 +390,14 @@ struct Records {
     inputs: BTreeMap<u32, InputRecord>,
     /// The recorded keys of all batches.
     random_keys: BTreeMap<Index, RandomKey>,
+    cursor_key: Option<[u8; 32]>,
 }
 
 impl Records {
+    fn keys_of(&self, index: Index) -> RecordedKeys {
+        RecordedKeys { random: self.random_keys.get(&index).copied(), cursors: self.cursor_key }
+    }
+
     /// Ends the batch, and returns its records.
     fn take_inputs(&mut self) -> Vec<InputRecord> {
         self.index = 0;
@@ -421,7 +431,7 @@ impl Guest for Recorder<Box<dyn Guest>> {
 
 impl Instance for Recorder<Box<dyn Instance>> {
     fn apply(&mut self, mut call_state: CallState, context: Context, input: &Input) -> (CallState, Ending) {
-        call_state.set_recorded_key(self.records.lock().random_keys.get(&Index(context.index)).copied());
+        call_state.set_recorded_keys(self.records.lock().keys_of(Index(context.index)));
         take_fuel_used();
         let (call_state, ending) = self.inner.apply(call_state, context, input);
         let fuel = take_fuel_used();
@@ -450,7 +460,10 @@ impl Instance for Recorder<Box<dyn Instance>> {
         self.inner.scale_budget(factor);
     }
 
-    fn query(&mut self, call_state: CallState, view: QueryView, request: &[u8]) -> (CallState, Ending) {
+    fn query(&mut self, mut call_state: CallState, view: QueryView, request: &[u8]) -> (CallState, Ending) {
+        // A rehearsal compares the answers of two modules, so both must draw the same numbers.
+        let cursors = self.records.lock().cursor_key;
+        call_state.set_recorded_keys(RecordedKeys { random: Some(RandomKey::default()), cursors });
         self.inner.query(call_state, view, request)
     }
 

@@ -80,8 +80,8 @@ fn kotlin_has_the_same_answers_and_costs_also_in_code_made_otherwise() {
         assert_eq!(
             [thrown, allocated],
             [
-                ("{\"ok\":\"caught\"}\n".into(), 30_949, 64 << 10),
-                ("{\"ok\":25}\n".into(), 25_044_228, 32 << 20)
+                ("{\"ok\":\"caught\"}\n".into(), 31_223, 64 << 10),
+                ("{\"ok\":25}\n".into(), 25_044_617, 32 << 20)
             ],
             "{codegen:?}"
         );

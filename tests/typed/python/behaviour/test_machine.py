@@ -51,12 +51,17 @@ def result_of(host: Host, action: str) -> str:
 @pytest.mark.parametrize("lines", CASES, ids=lambda lines: lines[0])
 def test_case(lines: list[str]) -> None:
     host = Host(machine)
+    cursors: dict[str, str] = {}
     for line in lines[1:]:
         if not line or line.startswith(("#", "except ", "keeps globals")):
             continue
-        action, expected = line.split(" => ")
+        action, expected = re.sub(r"<\w+>", lambda name: cursors.get(name[0], name[0]), line).split(" => ")
         if expected.startswith("crashed"):
             with pytest.raises(CrashError, match=re.escape(expected.partition(" ")[2]) or None):
                 result_of(host, action)
+        elif name := re.search(r'"next":"(<\w+>)', expected):
+            result = result_of(host, action)
+            cursors[name[1]] = re.findall(r'"next":"([\w-]+)', result)[0]
+            assert result == expected.replace(name[1], cursors[name[1]]), line
         else:
             assert result_of(host, action) == expected, line

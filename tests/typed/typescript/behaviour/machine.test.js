@@ -41,9 +41,14 @@ function resultOf(host, verb, request) {
 
 function play(lines) {
   const host = new TestHost(machine);
+  const cursors = {};
+  const withCursors = (text) => text.replace(/<\w+>/g, (name) => cursors[name] ?? name);
   for (const line of lines.filter((each) => !/^(#|except |keeps globals|$)/.test(each))) {
-    const [, verb, request, expected] = /^(\w+) ?(.*) => (.*)$/.exec(line) ?? assert.fail(line);
-    const result = resultOf(host, verb, request);
+    const [, verb, request, pattern] = /^(\w+) ?(.*) => (.*)$/.exec(line) ?? assert.fail(line);
+    const result = resultOf(host, verb, withCursors(request));
+    const name = /"next":"(<\w+>)/.exec(pattern)?.[1];
+    if (name) cursors[name] ??= /"next":"([\w-]+)/.exec(result)?.[1];
+    const expected = withCursors(pattern);
     const reason = /^crashed ?(.*)/.exec(expected)?.[1];
     if (reason === undefined) assert.equal(result, expected, `${line}: ${result}`);
     else assert.ok(result.startsWith("crashed") && result.includes(reason), `${line}: ${result}`);

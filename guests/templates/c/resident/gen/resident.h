@@ -282,7 +282,8 @@ extern bool statehouse_machine_messages_cancel(uint64_t timer);
 // Sends a command to a machine, exactly once and in the order of sending. When it has ended, this machine receives
 // the command `reply`, like that of a timer. Without `reply`, a message that is not answered is kept as failed.
 extern bool statehouse_machine_messages_send(resident_string_t *machine, resident_list_u8_t *command, resident_list_u8_t *maybe_reply, uint64_t *ret, statehouse_machine_messages_failure_t *err);
-// Posts `body` to a destination that an operator has named, at least once and in any order. `reply` is as for `send`.
+// Posts `body` to a destination that an operator has named, in any order: at least once if the destination has a
+// secret, and otherwise at most once. `reply` is as for `send`.
 extern bool statehouse_machine_messages_post(resident_string_t *destination, resident_list_u8_t *body, resident_list_u8_t *maybe_reply, uint64_t *ret, statehouse_machine_messages_failure_t *err);
 // Returns the timer's id, if a timer sent the current command.
 extern bool statehouse_machine_messages_current_timer(uint64_t *ret);

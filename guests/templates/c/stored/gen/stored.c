@@ -11,6 +11,14 @@ extern void __wasm_import_statehouse_machine_access_grant_access(uint8_t *, size
 __attribute__((__import_module__("statehouse:machine/access@0.1.0"), __import_name__("current-verdict")))
 extern void __wasm_import_statehouse_machine_access_current_verdict(uint8_t *);
 
+// Imported Functions from `statehouse:machine/cursors@0.1.0`
+
+__attribute__((__import_module__("statehouse:machine/cursors@0.1.0"), __import_name__("seal-cursor")))
+extern void __wasm_import_statehouse_machine_cursors_seal_cursor(uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
+
+__attribute__((__import_module__("statehouse:machine/cursors@0.1.0"), __import_name__("open-cursor")))
+extern void __wasm_import_statehouse_machine_cursors_open_cursor(uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
+
 // Imported Functions from `statehouse:machine/identity@0.1.0`
 
 __attribute__((__import_module__("statehouse:machine/identity@0.1.0"), __import_name__("user")))
@@ -398,6 +406,35 @@ bool statehouse_machine_access_current_verdict(stored_list_u8_t *ret) {
   uint8_t ret_area[(3*sizeof(void*))];
   uint8_t *ptr = (uint8_t *) &ret_area;
   __wasm_import_statehouse_machine_access_current_verdict(ptr);
+  stored_option_list_u8_t option;
+  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
+    case 0: {
+      option.is_some = false;
+      break;
+    }
+    case 1: {
+      option.is_some = true;
+      option.val = (stored_list_u8_t) { (uint8_t*)(*((uint8_t **) (ptr + sizeof(void*)))), (*((size_t*) (ptr + (2*sizeof(void*))))) };
+      break;
+    }
+  }
+  *ret = option.val;
+  return option.is_some;
+}
+
+void statehouse_machine_cursors_seal_cursor(stored_list_u8_t *scope, stored_list_u8_t *position, stored_string_t *ret) {
+  __attribute__((__aligned__(sizeof(void*))))
+  uint8_t ret_area[(2*sizeof(void*))];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_statehouse_machine_cursors_seal_cursor((uint8_t *) (*scope).ptr, (*scope).len, (uint8_t *) (*position).ptr, (*position).len, ptr);
+  *ret = (stored_string_t) { (uint8_t*)(*((uint8_t **) (ptr + 0))), (*((size_t*) (ptr + sizeof(void*)))) };
+}
+
+bool statehouse_machine_cursors_open_cursor(stored_list_u8_t *scope, stored_string_t *cursor, stored_list_u8_t *ret) {
+  __attribute__((__aligned__(sizeof(void*))))
+  uint8_t ret_area[(3*sizeof(void*))];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_statehouse_machine_cursors_open_cursor((uint8_t *) (*scope).ptr, (*scope).len, (uint8_t *) (*cursor).ptr, (*cursor).len, ptr);
   stored_option_list_u8_t option;
   switch ((int32_t) *((uint8_t*) (ptr + 0))) {
     case 0: {

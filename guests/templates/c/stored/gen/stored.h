@@ -278,6 +278,12 @@ extern void statehouse_machine_access_grant_access(stored_list_u8_t *verdict);
 // Returns the verdict, if the current call is the second part of a query.
 extern bool statehouse_machine_access_current_verdict(stored_list_u8_t *ret);
 
+// Imported Functions from `statehouse:machine/cursors@0.1.0`
+// Returns text of the characters A-Z, a-z, 0-9, `-` and `_`. Equal arguments give the same text on every replica.
+extern void statehouse_machine_cursors_seal_cursor(stored_list_u8_t *scope, stored_list_u8_t *position, stored_string_t *ret);
+// Returns the position, if this machine has sealed the cursor with this scope.
+extern bool statehouse_machine_cursors_open_cursor(stored_list_u8_t *scope, stored_string_t *cursor, stored_list_u8_t *ret);
+
 // Imported Functions from `statehouse:machine/identity@0.1.0`
 // Returns the user who sent the command or query, or who creates or upgrades the machine. It is the same on every
 // replica. There is none if the cluster has no users, if the caller is anonymous, or if the input is `lease-ended`, a
@@ -296,7 +302,8 @@ extern bool statehouse_machine_messages_cancel(uint64_t timer);
 // Sends a command to a machine, exactly once and in the order of sending. When it has ended, this machine receives
 // the command `reply`, like that of a timer. Without `reply`, a message that is not answered is kept as failed.
 extern bool statehouse_machine_messages_send(stored_string_t *machine, stored_list_u8_t *command, stored_list_u8_t *maybe_reply, uint64_t *ret, statehouse_machine_messages_failure_t *err);
-// Posts `body` to a destination that an operator has named, at least once and in any order. `reply` is as for `send`.
+// Posts `body` to a destination that an operator has named, in any order: at least once if the destination has a
+// secret, and otherwise at most once. `reply` is as for `send`.
 extern bool statehouse_machine_messages_post(stored_string_t *destination, stored_list_u8_t *body, stored_list_u8_t *maybe_reply, uint64_t *ret, statehouse_machine_messages_failure_t *err);
 // Returns the timer's id, if a timer sent the current command.
 extern bool statehouse_machine_messages_current_timer(uint64_t *ret);

@@ -102,6 +102,7 @@ alternatives!(HostLine {
     span: (u8, SpanLine),
     batch: (Decimal, Blob),
     random_key: (Decimal, Blob),
+    cursor_key: Blob,
 });
 
 alternatives!(InputFields {
@@ -253,6 +254,9 @@ impl Replay {
         for (index, key) in &self.random_keys {
             let random_key = Some((Decimal(index.0), Blob::of(key)));
             write(of_host(HostLine { random_key, ..HostLine::default() }));
+        }
+        if let Some(key) = &self.cursor_key {
+            write(of_host(HostLine { cursor_key: Some(Blob::of(key)), ..HostLine::default() }));
         }
         for input in &self.inputs {
             write(FileLine { input: Some(InputLine::of(input)), ..FileLine::default() });
@@ -466,6 +470,7 @@ impl Replay {
             leases: Vec::new(),
             batches: Vec::new(),
             random_keys: Vec::new(),
+            cursor_key: None,
             inputs: Vec::new(),
         })
     }
@@ -506,6 +511,9 @@ impl Replay {
         if let Some((index, key)) = host.random_key {
             let key = key.0[..].try_into().map_err(|_| "a random key must have 32 bytes")?;
             self.random_keys.push((Index(index.0), key));
+        }
+        if let Some(key) = host.cursor_key {
+            self.cursor_key = Some(key.0[..].try_into().map_err(|_| "a cursor key must have 32 bytes")?);
         }
         self.inputs.extend(line.input.map(InputLine::read).transpose()?);
         Ok(())

@@ -58,6 +58,8 @@ pub struct Replay {
     pub batches: Vec<(Index, Batch)>,
     /// The keys of the batches' random numbers. A file never has the machine's secret seed.
     pub random_keys: Vec<(Index, RandomKey)>,
+    /// The key of the machine's cursors.
+    pub cursor_key: Option<[u8; 32]>,
     pub inputs: Vec<RecordedInput>,
 }
 

@@ -81,6 +81,7 @@ impl Replay {
         let base = Arc::new(CoveredView { rows: Arc::new(rows), coverage: Arc::new(coverage) });
         let mut shadow = Shadow::new(self.world, components, self.applied, base, self.saved.clone());
         shadow.add_random_keys(&self.random_keys);
+        shadow.set_cursor_key(self.cursor_key);
         let (mut mismatches, mut mended, mut notes) = (Vec::new(), 0, Vec::new());
         let mut recorded = self.inputs.iter().peekable();
         for (index, batch) in &self.batches {

@@ -180,6 +180,7 @@ impl Production<'_> {
     ) -> Result<Replay, Error> {
         recording.charge(self.saved.as_ref().map_or(0, Bytes::len))?;
         let (mut inputs, mut lease_ends, mut random_keys) = (Vec::new(), BTreeMap::new(), Vec::new());
+        let mut cursor_key = None;
         let mut shadow = self.shadow((self.components)(), recording.clone());
         for (index, batch) in &self.batches {
             (self.check_time)()?;
@@ -189,6 +190,7 @@ impl Production<'_> {
                 // A resident guest that is rebuilt after a crash does not see the seed's row.
                 shadow.add_random_keys(&[key]);
                 random_keys.push(key);
+                cursor_key = Some(seed.cursor_key());
             }
             note_lease_ends(&shadow, batch, &done, &mut lease_ends)?;
             recording.charge(batch.operations.iter().map(Operation::size).sum())?;
@@ -231,6 +233,7 @@ impl Production<'_> {
             leases,
             batches: self.batches,
             random_keys,
+            cursor_key,
             inputs,
         })
     }

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -105,9 +106,14 @@ func playFile(t *testing.T, path string) {
 		lines := strings.Split(text, "\n")
 		t.Run(lines[0], func(t *testing.T) {
 			host := guesttest.New(sharedCase{t, strings.Contains(text, "\nkeeps globals")})
+			var cursors []string
 			for _, line := range lines {
-				if step, want, ok := strings.Cut(line, " => "); ok {
+				if step, want, ok := strings.Cut(strings.NewReplacer(cursors...).Replace(line), " => "); ok {
 					got := play(host, step)
+					name := regexp.MustCompile(`"next":"(<\w+>)`).FindStringSubmatch(want)
+					if cursor := regexp.MustCompile(`"next":"([\w-]+)`).FindStringSubmatch(got); name != nil && cursor != nil {
+						cursors, want = append(cursors, name[1], cursor[1]), strings.Replace(want, name[1], cursor[1], 1)
+					}
 					part, crashes := strings.CutPrefix(want, "crashed")
 					if got != want && !(crashes && strings.HasPrefix(got, "crashed") && strings.Contains(got, strings.TrimSpace(part))) {
 						t.Fatalf("%s: got %s, want %s", step, got, want)

@@ -48,6 +48,14 @@ fn play(host: &mut TestHost, step: &str) -> String {
     }
 }
 
+fn next_cursor(answer: &str) -> Option<String> {
+    answer.split_once(r#""next":""#)?.1.split(['~', '"']).next().map(String::from)
+}
+
+fn with_cursors(text: &str, cursors: &[(String, String)]) -> String {
+    cursors.iter().fold(text.into(), |text, (name, cursor)| text.replace(name, cursor))
+}
+
 #[test]
 fn the_shared_cases_pass() {
     let files = [include_str!("../cases.txt"), include_str!("../host.txt")];
@@ -55,8 +63,11 @@ fn the_shared_cases_pass() {
     assert!(!cases.is_empty());
     for case in cases.into_iter().filter(|case| !case.contains("\nexcept rust:")) {
         let mut host = super::behaviour::TestHost::new();
+        let mut cursors = Vec::new();
         for (step, expected) in case.lines().filter_map(|line| line.split_once(" => ")) {
-            let result = play(&mut host, step);
+            let result = play(&mut host, &with_cursors(step, &cursors));
+            cursors.extend(next_cursor(expected).zip(next_cursor(&result)));
+            let expected = with_cursors(expected, &cursors);
             match (result.strip_prefix("crashed"), expected.strip_prefix("crashed")) {
                 (Some(reason), _) if case.contains("\nkeeps globals") && reason.contains("global") => break,
                 (Some(reason), Some(text)) => assert!(reason.contains(text.trim()), "{step}: {reason}"),

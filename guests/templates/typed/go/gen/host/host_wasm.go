@@ -3,6 +3,7 @@ package host
 
 import (
 	access "example.com/machine-name/gen/statehouse_machine_access"
+	cursors "example.com/machine-name/gen/statehouse_machine_cursors"
 	events "example.com/machine-name/gen/statehouse_machine_events"
 	identity "example.com/machine-name/gen/statehouse_machine_identity"
 	leases "example.com/machine-name/gen/statehouse_machine_leases"
@@ -54,7 +55,7 @@ func handle(input guest.Input) Answer {
 	return witTypes.Ok[[]byte, types.Refusal](answer)
 }
 
-// imports implements guest.Host, guest.Spans, guest.Access, guest.Messages, guest.Profile and guest.Requests.
+// imports implements guest.Host, guest.Spans, guest.Access, guest.Cursors, guest.Messages, guest.Profile and guest.Requests.
 type imports struct{ store.Direct }
 
 var _ guest.Messages = &imports{}
@@ -78,6 +79,13 @@ func (*imports) GrantAccess(verdict []byte) { access.GrantAccess(verdict) }
 func (*imports) CurrentVerdict() ([]byte, bool) {
 	verdict := access.CurrentVerdict()
 	return verdict.SomeOr(nil), verdict.IsSome()
+}
+
+func (*imports) SealCursor(scope, position []byte) string { return cursors.SealCursor(scope, position) }
+
+func (*imports) OpenCursor(scope []byte, cursor string) ([]byte, bool) {
+	position := cursors.OpenCursor(scope, cursor)
+	return position.SomeOr(nil), position.IsSome()
 }
 
 func (*imports) CallerRoles() []string { return profile.Roles() }
