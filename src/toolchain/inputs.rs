@@ -43,8 +43,8 @@ type NamedFiles = BTreeMap<PathBuf, PathBuf>;
 /// `started` is of a file from just before the build: a source that was saved since may not be in the
 /// component.
 pub fn fingerprint(directory: &Path, project: &Project, started: &fs::Metadata) -> Option<Digest> {
-    let Project { language, world, typed, strict, .. } = project;
-    let mut summary = format!("{} {language:?} {world:?} {typed} {strict}\n", env!("CARGO_PKG_VERSION"));
+    let Project { language, world, typed, .. } = project;
+    let mut summary = format!("{} {language:?} {world:?} {typed}\n", env!("CARGO_PKG_VERSION"));
     let mut files = match language {
         Language::Js | Language::Ts => NamedFiles::from([(BUNDLE.into(), directory.join(BUNDLE))]),
         Language::Python => python_files(directory)?,

@@ -11,7 +11,6 @@
 //! - `rust`, `go`, `javascript`, `python`, `c`, `other`: each language's build, with its scripts
 //! - `program`: makes a typed machine of a WASI program
 //! - `component`: turns a core module into a component; `origin`: finds where the project uses an import
-//! - `import_time`: finds code that takes the time or random numbers before the first input
 //! - `project_interface`, `project_tables`: read a project's interface and tables, or ask its component
 //! - `inputs`: the sources of a build, as a fingerprint and as paths to watch
 //! - `library`: checks the version of a guest library that is a package
@@ -23,7 +22,6 @@ pub mod compiler;
 mod component;
 pub mod generate;
 mod go;
-mod import_time;
 pub mod inputs;
 mod javascript;
 mod library;

@@ -10,14 +10,14 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
 use crate::machine::guest::World;
-use crate::terminal::output;
 use crate::terminal::text;
 
 /// The file with a project's name, language and world.
 pub const FILE: &str = "statehouse.toml";
 
 /// The keys of [`FILE`] that describe a project.
-pub const PROJECT_KEYS: [&str; 6] = ["name", "language", "world", "typed", "strict", "install"];
+pub const PROJECT_KEYS: [&str; 7] =
+    ["name", "language", "world", "typed", "strict", "install", "random_at_import"];
 /// The keys of [`FILE`] that describe an application. A build ignores them.
 pub const APPLICATION_KEYS: [&str; 14] = [
     "application",
@@ -135,31 +135,22 @@ pub struct Project {
     /// Whether the component describes its interface when asked, as the typed libraries do.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub typed: bool,
-    /// Whether the build refuses doubtful code that earlier releases built. Otherwise it warns.
-    #[serde(default)]
-    pub strict: bool,
     /// `false` keeps the build from running the package manager of Python or JavaScript.
     pub install: Option<bool>,
+    /// The packages of Python that may draw random numbers at import.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub random_at_import: Vec<String>,
 }
 
 impl Project {
     /// Creates the settings of a new project.
     pub fn new(name: &str, language: Language, world: ProjectWorld, typed: bool) -> Project {
-        Project { name: name.to_owned(), language, world, typed, strict: true, install: None }
+        Project { name: name.to_owned(), language, world, typed, install: None, random_at_import: Vec::new() }
     }
 
     /// Whether the build runs the project's package manager.
     pub fn installs(&self) -> bool {
         self.install != Some(false)
-    }
-
-    /// Fails with this message if the project is strict, and otherwise prints it as a warning.
-    pub fn refuse_if_strict(&self, message: &str) -> anyhow::Result<()> {
-        if self.strict {
-            bail!("{message}");
-        }
-        output::notice(format_args!("warning: {message}; `strict = true` in {FILE} makes this an error"));
-        Ok(())
     }
 
     /// Reads [`FILE`] in a directory, or detects the project from its other files.
@@ -190,6 +181,13 @@ impl Project {
             bail!(
                 "{} describes an application, and no project: give the folder of one of its machines, or use \
                  `statehouse deploy` or `statehouse module dev`",
+                file.display()
+            );
+        }
+        // Every project of 0.6.0 has this line.
+        if table.get_mut().remove("strict").is_some_and(|it| it.get_ref().as_bool() != Some(true)) {
+            bail!(
+                "{}: every build is strict: remove `strict`, and mend what the build then names",
                 file.display()
             );
         }
@@ -229,7 +227,7 @@ impl Project {
         let resident = directory.join("gen/resident.h").is_file()
             || directory.join("gen/statehouse_machine_snapshot_stream").is_dir();
         let world = if resident { ProjectWorld::Resident } else { ProjectWorld::Stored };
-        Ok(Project { name, language, world, typed: false, strict: false, install: None })
+        Ok(Project::new(&name, language, world, false))
     }
 }
 

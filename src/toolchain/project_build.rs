@@ -11,7 +11,6 @@ use anyhow::{Context, anyhow, bail};
 use super::compiler;
 use super::project::{Language, Project};
 use crate::component;
-use crate::import_time;
 use crate::interface::{Interface, section};
 use crate::origin;
 use crate::origin::Import;
@@ -27,19 +26,6 @@ pub enum Built {
     Core(PathBuf),
     /// A component.
     Component(PathBuf),
-}
-
-/// Builds the project in `directory`, and returns its component and interface. A `quick` build takes the
-/// least time, and leaves the compiled code in the cache. A `draft` is compiled without optimisation.
-pub fn run(
-    directory: &Path,
-    project: &Project,
-    quick: bool,
-    draft: bool,
-) -> anyhow::Result<(Vec<u8>, Option<Interface>)> {
-    import_time::allow_unless_strict(project, |allows_at_import| {
-        build(directory, project, quick, draft, allows_at_import)
-    })
 }
 
 /// Replaces the file atomically, so that an incomplete component is never uploaded.
@@ -61,13 +47,13 @@ pub fn lock(directory: &Path) -> Option<File> {
     file.lock().ok().map(|()| file)
 }
 
-/// Builds a project's component, adds its interface and its tables, and checks that nodes would accept it.
-fn build(
+/// Builds the project in `directory`, and returns its component and interface. A `quick` build takes the
+/// least time, and leaves the compiled code in the cache. A `draft` is compiled without optimisation.
+pub fn run(
     directory: &Path,
     project: &Project,
     quick: bool,
     draft: bool,
-    allows_at_import: bool,
 ) -> anyhow::Result<(Vec<u8>, Option<Interface>)> {
     // The tools run in the project's folder, where a path relative to the current one would be wrong.
     let directory =
@@ -75,7 +61,7 @@ fn build(
     let supplied = project_interface::supplied(&directory, project)?;
     let mut supplied_tables = project_tables::supplied(&directory, project)?;
     let origin = |import: Import| origin::describe(import, &directory, project.language);
-    let bytes = match tools::run(&directory, project, quick, allows_at_import)? {
+    let bytes = match tools::run(&directory, project, quick)? {
         Built::Component(file) => read(&file)?,
         Built::Core(file) => match read(&file)? {
             core if project.language == Language::Other && program::is_program(&core) => {
@@ -94,9 +80,6 @@ fn build(
         let mut host = project_interface::start(&inspected, &compiler::cached()?.with_draft(draft))?;
         (Some(project_interface::ask(&mut host)?), project_tables::ask(&mut host, supplied_tables)?)
     } else {
-        if project.language == Language::Go && !project.strict && !allows_at_import {
-            import_time::run_initializers(&inspected)?;
-        }
         if quick {
             compiler::compile_quickly(&compiler::cached()?.with_draft(draft), &inspected.component)?;
         }

@@ -124,6 +124,9 @@ const GO_STORED: &[File] = files! {
     "gen/statehouse_machine_access/empty.s" <- "templates/go/stored/gen/statehouse_machine_access/empty.s",
     "gen/statehouse_machine_access/wit_bindings.go" <-
         "templates/go/stored/gen/statehouse_machine_access/wit_bindings.go",
+    "gen/statehouse_machine_cursors/empty.s" <- "templates/go/stored/gen/statehouse_machine_cursors/empty.s",
+    "gen/statehouse_machine_cursors/wit_bindings.go" <-
+        "templates/go/stored/gen/statehouse_machine_cursors/wit_bindings.go",
     "gen/statehouse_machine_store/empty.s" <- "templates/go/stored/gen/statehouse_machine_store/empty.s",
     "gen/statehouse_machine_store/wit_bindings.go" <-
         "templates/go/stored/gen/statehouse_machine_store/wit_bindings.go",
@@ -262,6 +265,7 @@ const CPP: &[File] = files! {
 };
 const LUA: &[File] = files! {
     "build.sh" <- "templates/program/lua/build.sh",
+    "json.lua" <- "templates/program/lua/json.lua",
     "main.lua" <- "templates/program/lua/main.lua",
     "start.c" <- "templates/program/lua/start.c",
     "zig.sh" <- "templates/program/zig.sh",

@@ -18,13 +18,8 @@ use crate::project_build::Built;
 pub(super) const SCRATCH: &str = "build";
 
 /// Builds the project in `directory`, which must be absolute.
-pub fn run(
-    directory: &Path,
-    project: &Project,
-    quick: bool,
-    allows_at_import: bool,
-) -> anyhow::Result<Built> {
-    let tools = Tools { directory, project, world: project.world.into(), quick, allows_at_import };
+pub fn run(directory: &Path, project: &Project, quick: bool) -> anyhow::Result<Built> {
+    let tools = Tools { directory, project, world: project.world.into(), quick };
     let built = match project.language {
         Language::Rust => tools.rust(),
         Language::Go => tools.go(),
@@ -45,8 +40,6 @@ pub(super) struct Tools<'a> {
     pub world: World,
     /// Whether the build is for `module dev`, where its time matters more than the component's size.
     pub quick: bool,
-    /// Whether JavaScript and Go may take the time and random numbers before the first input.
-    pub allows_at_import: bool,
 }
 
 impl Tools<'_> {

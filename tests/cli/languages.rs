@@ -353,16 +353,6 @@ fn append(project: &Path, name: &str, text: &str) {
     write_file(project, name, before + text);
 }
 
-/// Builds a project without the setting `strict`, as earlier releases wrote it, and checks its warnings.
-fn builds_unless_strict(project: &Path, warnings: &[&str]) {
-    let settings = std::fs::read_to_string(project.join("statehouse.toml")).expect("settings");
-    write_file(project, "statehouse.toml", settings.replace("strict = true\n", ""));
-    let built = finish(build_command(project).env_remove("VIRTUAL_ENV"));
-    built.ok();
-    assert_has(&built.stderr, &[warnings, &["`strict = true` in statehouse.toml"]].concat());
-    write_file(project, "statehouse.toml", settings);
-}
-
 /// Writes an executable shell script.
 fn write_script(directory: &Path, name: &str, script: &str) {
     let file = write_file(directory, name, format!("#!/bin/sh\n{script}\n"));

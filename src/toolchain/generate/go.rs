@@ -51,6 +51,8 @@ pub(super) const PROJECT: &[File] = files! {
     "gen/wit/types/types_wasm.go" <- "templates/go/gen/wit/types/types.go",
     "gen/statehouse_machine_access/bindings_wasm.go" <-
         "templates/go/stored/gen/statehouse_machine_access/wit_bindings.go",
+    "gen/statehouse_machine_cursors/bindings_wasm.go" <-
+        "templates/go/stored/gen/statehouse_machine_cursors/wit_bindings.go",
     "gen/statehouse_machine_store/bindings_wasm.go" <-
         "templates/go/stored/gen/statehouse_machine_store/wit_bindings.go",
     "gen/statehouse_machine_store/direct_wasm.go" <-
@@ -103,6 +105,7 @@ pub(super) const PROJECT: &[File] = files! {
     "statehouse/guest/table.go" <- "sdk-go/guest/table.go",
     "statehouse/guest/versions.go" <- "sdk-go/guest/versions.go",
     "statehouse/guest/guesttest/access.go" <- "sdk-go/guest/guesttest/access.go",
+    "statehouse/guest/guesttest/cursors.go" <- "sdk-go/guest/guesttest/cursors.go",
     "statehouse/guest/guesttest/caller.go" <- "sdk-go/guest/guesttest/caller.go",
     "statehouse/guest/guesttest/globals.go" <- "sdk-go/guest/guesttest/globals.go",
     "statehouse/guest/guesttest/guesttest.go" <- "sdk-go/guest/guesttest/guesttest.go",

@@ -73,6 +73,7 @@ pub(super) const PROJECT: &[File] = project! {
     "src/table.rs",
     "src/testing/access.rs",
     "src/testing/caller.rs",
+    "src/testing/cursors.rs",
     "src/testing/coverage.rs",
     "src/testing/delivery.rs",
     "src/testing/globals.rs",

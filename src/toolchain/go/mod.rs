@@ -72,8 +72,7 @@ impl Tools<'_> {
         command.args(["build", "-buildmode=c-shared", "-trimpath", "-tags=statehouse,timetzdata"]);
         // Otherwise each commit of the repository would give another component.
         command.arg("-buildvcs=false");
-        let at_import = if self.allows_at_import { " -X runtime.machineAllowsInitializers=yes" } else { "" };
-        command.arg(format!("-ldflags=-w -checklinkname=0 -X runtime.machineAllowed={allowed}{at_import}"));
+        command.arg(format!("-ldflags=-w -checklinkname=0 -X runtime.machineAllowed={allowed}"));
         command.arg("-overlay").arg(overlay.write(&folder)?).arg("-o").arg(&core).arg(".");
         // Go compares this with its working directory, and must spell the project's paths as the overlay
         // does.

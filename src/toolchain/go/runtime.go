@@ -14,9 +14,6 @@ import (
 // machineAllowed lists the packages that go.mod exempts from the checks, separated by commas. The linker sets it.
 var machineAllowed string
 
-// machineAllowsInitializers turns MachineNeedsInput off, unless it is empty. The linker sets it.
-var machineAllowsInitializers string
-
 // machineSaved has the registers g and SP in a memory that the build has saved. No others hold a value between calls.
 var machineSaved [2]uintptr
 
@@ -140,7 +137,7 @@ func machineIsWaitingCode(file string) bool {
 // MachineNeedsInput ends the program if packages are being initialized: every instance would get the year 1970
 // and the same random bytes. The action completes a sentence about the package.
 func MachineNeedsInput(action string) {
-	if machine.caller != 0 || machineAllowsInitializers != "" {
+	if machine.caller != 0 {
 		return
 	}
 	var stack [128]uintptr

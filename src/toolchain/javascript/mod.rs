@@ -109,12 +109,12 @@ impl Tools<'_> {
         let mut command = Command::new(node);
         command.arg(folder.join("tool/main.js")).args([language, self.world.name()]).arg(&component);
         let optional = OPTIONAL_IMPORTS.iter().map(|import| import.name);
-        command.args(optional.filter(|name| self.world == World::Stored || *name != "access"));
+        command.args(
+            optional.filter(|name| self.world == World::Stored || !["access", "cursors"].contains(name)),
+        );
         command.args(misjudges_access.then_some("--misjudges-access"));
-        command.args((!self.project.strict).then_some("--lenient"));
         command.args((!self.project.installs()).then_some("--no-install"));
         command.args(self.quick.then_some("--no-types"));
-        command.args(self.allows_at_import.then_some("--allow-at-import"));
         command.current_dir(self.directory).stdin(Stdio::null()).stderr(Stdio::inherit());
         let output = command.output().with_context(|| format!("cannot run {}", node.display()))?;
         if !output.status.success() {

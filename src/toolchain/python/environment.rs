@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use anyhow::{Context, bail};
 use serde_json::Value;
 
-use super::installer::{Declared, ask};
+use super::installer::Declared;
 use super::list;
 use crate::terminal::output;
 use crate::tools::Tools;
@@ -91,10 +91,10 @@ fn check_namesakes(tools: &Tools, site: &Path) -> anyhow::Result<()> {
         let is_namesake = |package: &&LocalPackage| from_index.iter().any(|(name, _)| *name == package.name);
         if let Some(package) = local.iter().filter(|package| package.source.is_dir()).find(is_namesake) {
             let (name, source, root) = (&package.name, package.source.display(), root.display());
-            return tools.project.refuse_if_strict(&format!(
+            anyhow::bail!(
                 "the project's {VENV} has `{name}` from a package index, but {root} has it from {source}: \
                  add `-e {source}` to requirements.txt, or uninstall it from {root}"
-            ));
+            );
         }
     }
     Ok(())
@@ -147,17 +147,6 @@ fn copy_hooked(tools: &Tools, root: &Path, site: &Path) -> anyhow::Result<Option
         tools.finish(command.args(packages.iter().map(|package| &package.name)))?;
     }
     Ok(folder.exists().then_some(folder))
-}
-
-/// Returns the system's folders of packages if one of them has this module, and otherwise none.
-pub fn system_packages(tools: &Tools, module: &str) -> anyhow::Result<Vec<PathBuf>> {
-    let Some(python) = crate::tools::find("python3", []) else { return Ok(Vec::new()) };
-    let script = "import site; print(site.getusersitepackages(), *site.getsitepackages(), sep='\\n')";
-    let printed = ask(tools, Command::new(python).args(["-I", "-c", script]))?;
-    let folders = Vec::from_iter(printed.lines().map(PathBuf::from).filter(|folder| folder.is_dir()));
-    let has_module =
-        |folder: &PathBuf| folder.join(module).is_dir() || folder.join(format!("{module}.py")).is_file();
-    Ok(if folders.iter().any(has_module) { folders } else { Vec::new() })
 }
 
 /// The lines of a file, without comments and empty lines. A file that cannot be read has none.

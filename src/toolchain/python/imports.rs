@@ -59,6 +59,7 @@ fn library_uses(import: &str, sources: &[String]) -> bool {
     };
     match import {
         "access" => sources.iter().any(|source| declares_access(source)),
+        "cursors" => sources.iter().any(|source| mentions(source, ".page") || mentions(source, ".paginate")),
         "requests" => sources.iter().any(has_request),
         "messages" => sources
             .iter()
@@ -172,6 +173,7 @@ mod tests {
     #[test]
     fn a_typed_machine_imports_messages_only_if_it_uses_them() {
         let project = Sdk::Python.project();
+        assert_eq!(used_with(&project, "lots.paginate(limit=5)"), ["cursors", "identity"]);
         assert_eq!(used_with(&project, "'admin' in ctx.roles"), ["identity", "profile"]);
         assert_eq!(used_with(&project, "ctx.request('pay', reply)"), ["identity", "messages", "requests"]);
         assert_eq!(used_with(&project, "row.request, row.response"), ["identity"]);

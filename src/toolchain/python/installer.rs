@@ -145,11 +145,10 @@ impl ProjectTool {
     fn install(&self, tools: &Tools) -> anyhow::Result<Option<PathBuf>> {
         let (name, is_uv) = (self.program, self.program == UV.program);
         let Some(program) = tools.find(name) else {
-            tools.project.refuse_if_strict(&format!(
+            anyhow::bail!(
                 "{name} manages the project's packages, but is not in PATH, so they may not be the declared \
                  ones: run `pipx install {name}`, or set `install = false` in {FILE}"
-            ))?;
-            return Ok(None);
+            );
         };
         output::notice(format_args!("installing the project's packages with {name}"));
         let tool = |arguments: &[&str]| {

@@ -56,10 +56,6 @@ const UNCOMPACTED_BYTES_MAX: u64 = 40 << 20;
 struct Report {
     error: Option<String>,
     warnings: Vec<String>,
-    /// Findings that only a strict project refuses.
-    tolerated: Vec<String>,
-    /// The modules that were not found.
-    missing: Vec<String>,
     /// The archives that were not in the cache. Compiling them has left garbage in the component's memory.
     #[serde(default)]
     made: Vec<String>,
@@ -67,7 +63,7 @@ struct Report {
 
 impl Tools<'_> {
     pub(super) fn python(&self) -> anyhow::Result<PathBuf> {
-        let mut environment = Environment::prepare(self)?;
+        let environment = Environment::prepare(self)?;
         if self.project.typed
             && !library::has_copy(self.directory)
             && let Some(version) = environment.library_version()
@@ -78,29 +74,12 @@ impl Tools<'_> {
         let tool = crate::tools::find("componentize-py", own)
             .map_or_else(|| installer::cached_componentize(self), Ok)?;
         let (mut built, mut report) = self.import_python(&tool, &environment)?;
-        // Releases up to 0.2 took packages from the system.
-        for module in if self.project.strict { Vec::new() } else { report.missing.clone() } {
-            let system = environment::system_packages(self, &module)?;
-            if !system.is_empty() {
-                self.project.refuse_if_strict(&format!(
-                    "the project lacks `{module}`, so the build adds the system's packages, which differ \
-                     between computers: {}",
-                    environment.how_to_add.replace("NAME", &module)
-                ))?;
-                environment.site_packages.extend(system);
-                (built, report) = self.import_python(&tool, &environment)?;
-                break;
-            }
-        }
         let is_small = |file: &PathBuf| file.metadata().is_ok_and(|it| it.len() <= UNCOMPACTED_BYTES_MAX);
         if !report.made.is_empty() && !built.as_ref().is_ok_and(is_small) {
             (built, report) = self.import_python(&tool, &environment)?;
         }
         for warning in report.warnings {
             output::notice(format_args!("warning: {warning}"));
-        }
-        for finding in report.tolerated {
-            self.project.refuse_if_strict(&finding)?;
         }
         if let Some(error) = report.error {
             bail!("{error}");
@@ -148,8 +127,7 @@ impl Tools<'_> {
         let (directory, program, unused) = (self.directory, ENTRY, &imports::unused(used));
         let quick =
             QuickBuild { directory, tool, contract: &contract, world, folders, unused, program, output };
-        // Only a strict project is known to keep no random numbers of its import, which a base does not seed.
-        if self.quick || (self.project.strict && quick.has_base()?) {
+        if self.quick || quick.has_base()? {
             match quick.run(|folders, base| self.componentize_py(tool, &contract, world, folders, base))? {
                 QuickEnd::Built => return Ok(()),
                 QuickEnd::Impossible(why) => {
@@ -204,7 +182,7 @@ impl Tools<'_> {
         }
         let settings = json!({
             "machine": machine,
-            "strict": self.project.strict,
+            "random_at_import": self.project.random_at_import,
             "unused_imports": imports::unused(used),
             "sources": sources,
             "packages": packages,

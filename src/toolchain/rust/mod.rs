@@ -18,7 +18,6 @@ use crate::project_build;
 use crate::project_build::Built;
 use crate::project_build::read;
 use crate::rust::compiler::Toolchain;
-use crate::terminal::output;
 use crate::tools::Tools;
 
 /// The script through which cargo runs the compiler.
@@ -35,12 +34,11 @@ impl Tools<'_> {
         let toolchain = Toolchain::find()?;
         let workspace = CargoWorkspace::of(self, &toolchain)?;
         let _lock = workspace.claim_target(self, &toolchain)?;
-        if workspace.lacks_strict_feature(&manifest) {
-            output::notice(
-                "warning: the library's checks of tables, unstored rows and globals are off: add \"strict\" \
-                 to the features of statehouse-guest in Cargo.toml",
-            );
-        }
+        anyhow::ensure!(
+            !workspace.lacks_strict_feature(&manifest),
+            "the library's checks of tables, unstored rows and globals are off, so a change could be lost: \
+             add \"strict\" to the features of statehouse-guest in Cargo.toml"
+        );
         let mut command = toolchain.cargo();
         self.check_overflows(&workspace, &mut command)?;
         command.args(["build", "--release", "--manifest-path"]).arg(&manifest);
@@ -55,30 +53,21 @@ impl Tools<'_> {
         let sources = std::fs::read(built.with_extension("d")).unwrap_or_default();
         project_build::write(&self.scratch("core.d")?, &sources)?;
         let core = read(&built)?;
-        unsupported::check(&core, self.directory, self.project)?;
+        unsupported::check(&core, self.directory)?;
         // Once the lock is released, another project may replace cargo's file.
         let copy = self.scratch("core.wasm")?;
         project_build::write(&copy, &core)?;
         Ok(Built::Core(copy))
     }
 
-    /// Warns if the release profile leaves overflow checks at their default. A strict project gets them even
-    /// so, because it loses its own profile when it joins a workspace.
+    /// Turns overflow checks on, unless the release profile decides. A project loses its own profile when it
+    /// joins a workspace.
     fn check_overflows(&self, workspace: &CargoWorkspace, cargo: &mut Command) -> anyhow::Result<()> {
         const VARIABLE: &str = "CARGO_PROFILE_RELEASE_OVERFLOW_CHECKS";
         if std::env::var_os(VARIABLE).is_some() || workspace.sets_overflow_checks()? {
             return Ok(());
         }
-        let effect = if self.project.strict {
-            cargo.env(VARIABLE, "true");
-            "integer overflows are checked in this build of a strict project, but not in those of plain cargo"
-        } else {
-            "an integer that overflows panics in tests, but wraps around on a node"
-        };
-        output::notice(format_args!(
-            "warning: {effect}: add `overflow-checks = true` to `[profile.release]` in {}",
-            workspace.manifest().display()
-        ));
+        cargo.env(VARIABLE, "true");
         Ok(())
     }
 

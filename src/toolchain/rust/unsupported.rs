@@ -8,7 +8,6 @@ use serde_json::Value;
 use wasmparser::{Parser, Payload};
 
 use crate::origin;
-use crate::project::Project;
 use crate::terminal::output;
 
 /// The message with which the standard library's clocks panic. The linker keeps it only if they are called.
@@ -92,7 +91,7 @@ impl Need {
 }
 
 /// Checks the core module of the project in `directory` for calls that can only fail.
-pub fn check(core: &[u8], directory: &Path, project: &Project) -> anyhow::Result<()> {
+pub fn check(core: &[u8], directory: &Path) -> anyhow::Result<()> {
     let (mut reads_clock, mut sleeps, mut prints) = (false, false, false);
     for payload in Parser::new(0).parse_all(core) {
         match payload.context("the core module cannot be read")? {
@@ -134,11 +133,11 @@ pub fn check(core: &[u8], directory: &Path, project: &Project) -> anyhow::Result
         (false, true) => ("`thread::sleep`", &["sleep("][..], "use a lease as a timer"),
     };
     let place = origin::line_with(&directory.join("src"), calls, directory);
-    project.refuse_if_strict(&format!(
+    anyhow::bail!(
         "the project or a dependency calls {function}{}, which panics in a machine: {remedy}, or, if that \
          code never runs, set `{ALLOW_TIME} = true` under `[package.metadata.statehouse]` in Cargo.toml",
         place.map(|place| format!(" (see {place})")).unwrap_or_default()
-    ))
+    )
 }
 
 /// Whether the project's manifest sets [`ALLOW_TIME`].

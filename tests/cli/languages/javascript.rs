@@ -207,9 +207,6 @@ fn the_clock_randomness_and_the_host_are_refused_at_import() {
         project.write("machine.js", format!("{source}\n{counter}"));
         project.is_refused(&[part, "call it in a command or a query"]);
     }
-    let early = "export const early = [new Date(), Math.random(), crypto.randomUUID()];";
-    project.write("machine.js", format!("{early}\n{counter}"));
-    super::builds_unless_strict(&project.folder, &["warning: machine.js:1: new Date() is called at import"]);
 }
 
 #[test]
@@ -307,7 +304,6 @@ fn a_project_of_release_0_2_keeps_its_engine_and_gets_packages_and_refusals() {
     let machine = project.read("machine.ts");
     project.write("machine.ts", format!("export const begun = Date.now();\n{machine}"));
     project.is_refused(&["machine.ts:1: Date.now() is called at import"]);
-    super::builds_unless_strict(&project.folder, &["warning: machine.ts:1: Date.now() is called at import"]);
 
     project.write("machine.ts", machine);
     let crashes = [

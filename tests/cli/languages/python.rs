@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::{
-    append, builds_unless_strict, copy_fixture, in_project, messages_of, new_project, path,
-    plays_its_scenario, write_script,
+    append, copy_fixture, in_project, messages_of, new_project, path, plays_its_scenario, write_script,
 };
 use crate::harness::process::{assert_has, directory, finish, program, write_file};
 
@@ -129,20 +128,22 @@ fn a_package_of_the_system_is_not_taken() {
 
 #[test]
 #[ignore = "needs componentize-py: make test-guests"]
-fn a_project_of_release_0_2_builds_with_warnings() {
+fn a_package_draws_random_numbers_at_import_only_with_permission() {
     let directory = directory();
     let project = new_project(directory.path(), "python", "stored");
-    append(&project, "machine.py", "\nimport early\n");
-    let early = "import random, socket, time\nimport pip\nBEGUN = time.time()\nSALT = random.random()\n\
-                 debug = lambda: socket.socket()\n";
-    write_file(&project, "early.py", early);
-    let warnings = [
-        "warning: the project lacks `pip`, so the build adds the system's packages",
-        "warning: early.py:3: this line reads the clock",
-        "warning: early.py:4: this line draws a random number",
-        "warning: early.py:5: `socket.socket`",
-    ];
-    builds_unless_strict(&project, &warnings);
+    let build = || finish(super::build_command(&project).env_remove("VIRTUAL_ENV"));
+    finish(
+        std::process::Command::new("python3")
+            .args(["-m", "venv", "--without-pip"])
+            .arg(project.join(".venv")),
+    )
+    .ok();
+    let site = std::fs::read_dir(project.join(".venv/lib")).unwrap().next().unwrap().unwrap().path();
+    write_file(&site, "site-packages/ids/__init__.py", "import os\nSALT = os.urandom(5)\n");
+    append(&project, "machine.py", "\nimport ids\n");
+    build().failed(1, &["ids/__init__.py:2 draws a random number", r#"random_at_import = ["ids"]"#]);
+    append(&project, "statehouse.toml", "random_at_import = ['ids']\n");
+    build().ok();
     plays_its_scenario(&project, &project.join("tally.component.wasm").display().to_string());
 }
 

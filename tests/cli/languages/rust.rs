@@ -73,7 +73,6 @@ fn the_clocks_and_the_sleep_of_the_standard_library_are_refused_unless_allowed()
     let parts = ["`SystemTime::now`", "see src/lib.rs:", "`time_ms()`", "allow-std-time = true"];
     build_with(directory.path(), "", "std::time::SystemTime::now()").failed(1, &parts);
     let project = directory.path().join("tally");
-    super::builds_unless_strict(&project, &parts);
     append(&project, "Cargo.toml", "\n[package.metadata.statehouse]\nallow-std-time = true\n");
     try_build(&project).ok();
 }

@@ -79,5 +79,4 @@ def _exports(machine: ModuleType) -> dict[str, object]:
 
 def _report(error: str | None, **inputs: list[str]) -> None:
     with open(layout.SCRATCH + "report.json", "w", encoding="utf-8") as file:
-        found = {"tolerated": sorted(errors.tolerated), "missing": sorted(errors.missing)}
-        json.dump({"error": error, "warnings": errors.warnings, **found, **inputs}, file)
+        json.dump({"error": error, "warnings": errors.warnings, **inputs}, file)

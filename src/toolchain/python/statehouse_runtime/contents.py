@@ -60,7 +60,7 @@ def add_modules(imported: set[str]) -> None:
         is_used = (
             mount == layout.PROJECT or folder == "src/" or any(path.startswith(mount) for path in loaded)
         )
-        if is_used or not layout.IS_STRICT:
+        if is_used:
             own = filter(_is_source_or_package_data, archive.walk(mount, _is_outside_project))
             archives.append((folder or "the project", _pack(f"project-{number}", own, False)))
     for number, site in enumerate(layout.PACKAGES):

@@ -1,8 +1,8 @@
 """Keeps clocks and random numbers the same on every replica.
 
 A module's top level runs during the build, or whenever an instance first imports the module. A time or a
-random number that it keeps would be stale, or differ between replicas. So a strict project may not take them
-at import. Packages and the standard library get those of the build, because their users cannot change them.
+random number that it keeps would be stale, or differ between replicas. So a project may not take them at
+import. A package may read the build's time, but draws random numbers only if the project allows that.
 """
 
 import contextlib
@@ -49,27 +49,34 @@ def reset() -> None:
 def _check_import(action: str) -> None:
     """Refuses or reports an action of the module that is being imported."""
     frame: FrameType | None = sys._getframe()
-    package_line = own_line = None
+    package_line = None
     while frame:
         path = frame.f_code.co_filename
         if path.removeprefix(layout.STANDARD_LIBRARY).startswith(_HARMLESS):
             return
         if layout.is_package(path):
             package_line = package_line or f"{layout.shown(path)}:{frame.f_lineno}"
-        elif layout.is_project(path):
-            own_line = own_line or f"{layout.shown(path)}:{frame.f_lineno}"
         if path == importing[-1]:
             break
         frame = frame.f_back
-    if package_line:
+    if package_line and action == _RANDOM:
+        _check_package(package_line)
+    elif package_line:
         errors.warn(f"{package_line} {action} at import; if it keeps the value, it has that of this build")
     elif layout.is_project(importing[-1]):
         cause = f"this line {action} at import, so every input would see the value from the build"
-        message = f"{cause}; do it in the function that needs the value"
-        # Nobody would see a warning at run time.
-        if layout.IS_STRICT or files.sealed:
-            raise errors.UnsupportedError(message)
-        errors.tolerated.add(f"{own_line or layout.shown(importing[-1])}: {message}")
+        raise errors.UnsupportedError(f"{cause}; do it in the function that needs the value")
+
+
+def _check_package(line: str) -> None:
+    """Refuses a package's random number at import. Ids that contain it would repeat in every instance."""
+    package = line.partition(":")[0].partition("/")[0].removesuffix(".py")
+    if package not in layout.RANDOM_AT_IMPORT:
+        raise errors.UnsupportedError(
+            f"{line} draws a random number at import, which every instance would share, so ids or tokens "
+            f"of `{package}` could repeat; use `uuid` or `secrets` for those, and add "
+            f'`random_at_import = ["{package}"]` to statehouse.toml'
+        )
 
 
 def _guard(original: Callable[..., Any], at_build: Callable[..., Any], given: int = -1) -> Callable[..., Any]:

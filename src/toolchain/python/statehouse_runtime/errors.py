@@ -12,10 +12,6 @@ MESSAGE_BYTES_MAX = 4_000
 NATIVE_SUFFIXES = (".so", ".pyd", ".dylib")
 
 warnings: list[str] = []
-# Findings that only a strict project refuses.
-tolerated: set[str] = set()
-# The modules that the build has not found.
-missing: set[str] = set()
 
 
 class UnsupportedError(Exception):
@@ -82,7 +78,6 @@ def _explain_missing(name: str, building: bool) -> str:
         return f"the component has no module `{name}`; import it at the top of machine.py, and build again"
     if package != name:
         return f"there is no module `{name}`; check its name, and the version of `{package}`"
-    missing.add(name)
     remedy = layout.HOW_TO_ADD.replace("NAME", name)
     return f"there is no module `{name}` in the project or its .venv; {remedy}"
 

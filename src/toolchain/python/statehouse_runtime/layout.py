@@ -14,8 +14,8 @@ with open(SCRATCH + "settings.json", encoding="utf-8") as file:
 
 # The name of the machine's module.
 MACHINE: str = _settings["machine"]
-# Whether the build refuses doubtful code that earlier releases built.
-IS_STRICT: bool = _settings["strict"]
+# The packages that may draw random numbers at import.
+RANDOM_AT_IMPORT: list[str] = _settings["random_at_import"]
 # The optional imports that a full build leaves out.
 UNUSED_IMPORTS: list[str] = _settings["unused_imports"]
 # The project and its editable packages, each with the path that messages show for it.

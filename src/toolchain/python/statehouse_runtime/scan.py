@@ -207,10 +207,8 @@ def prepare_functions() -> set[str]:
                     failures[reason] = None
                 elif use.severity is Severity.WARNING:
                     errors.warn(reason.partition("\n")[0])
-    # Releases up to 0.2, which had no typed machines, built such lines. They fail if they are ever reached.
-    if failures and (layout.IS_STRICT or "statehouse" in sys.modules):
+    if failures:
         raise BuildError("\n".join(failures))
-    errors.tolerated.update(reason.partition("\n")[0] for reason in failures)
     return {name for use in uses for name, _ in _imports(use)}
 
 

@@ -6,7 +6,7 @@ import { join, resolve } from "node:path";
 
 import { REFUSED } from "../guest/refused.js";
 import { explain, unresolved } from "./diagnose.js";
-import { Failure, OPT_IN } from "./failure.js";
+import { Failure } from "./failure.js";
 import { BUNDLE, FOLDER, locator, originsOf } from "./origins.js";
 import { provide } from "./packages.js";
 import { aliasesOf, checkSiblings, sourcesFirst } from "./typescript.js";
@@ -130,14 +130,11 @@ export async function survey(project, watched) {
       locate ??= locator(sourceMap);
       const origin = locate(index + 1, use.index);
       if (!origin || !isOwn(origin.file)) continue;
-      const line = `${origin.file}:${origin.line}: ${message}`;
-      // Releases up to 0.2 built such code. The call fails with the same message, if it is ever made.
-      if (project.isStrict || project.isQuickJs) throw new Failure(line);
-      console.error(`warning: ${line}; ${OPT_IN}`);
+      throw new Failure(`${origin.file}:${origin.line}: ${message}`);
     }
   }
   const ownFiles = files.filter(isOwn);
-  checkSiblings(project, ownFiles);
+  checkSiblings(ownFiles);
   return { code, sourceMap, ownFiles };
 }
 

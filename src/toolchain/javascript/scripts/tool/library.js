@@ -20,6 +20,7 @@ const ACCESS_USE = /(?<=[{,])access[:(,}]/g;
 /** The optional interfaces, each with the sign of its use. */
 const OPTIONAL = {
   access: ACCESS_USE,
+  cursors: /(?<=[.{,"])(?:page|paginate)\b/g,
   messages: MESSAGES_USE,
   profile: /(?<=[.{,"])(?:roles|claims)\b/g,
   requests: REQUESTS_USE,

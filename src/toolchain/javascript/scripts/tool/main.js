@@ -1,6 +1,6 @@
 // Bundles the machine of the project in the current folder:
 //
-//     node main.js [--lenient] [--no-install] [--no-types] [--allow-at-import] [--misjudges-access] \
+//     node main.js [--no-install] [--no-types] [--misjudges-access] \
 //         js|ts stored|resident COMPONENT OPTIONAL_IMPORT...
 //
 // `statehouse module build` copies this folder and `../guest` into the project's build/statehouse, and runs this
@@ -27,8 +27,6 @@ import { findWorkspace, install } from "./workspace.js";
  * @property {string} machine The file of the machine's module.
  * @property {import("./workspace.js").Workspace} workspace
  * @property {boolean} isTypeScript
- * @property {boolean} isStrict
- * @property {boolean} allowsAtImport Whether the top level of modules may take the time and random numbers.
  * @property {boolean} misjudgesAccess Whether an earlier attempt has guessed wrongly about the import `access`.
  * @property {string} world
  * @property {string[]} optionalImports The interfaces that only the extended worlds have.
@@ -51,7 +49,7 @@ function specifier(file) {
  * @param {string | undefined} library The folder of the guest library.
  * @param {string[]} imports The interfaces that the library of a typed project needs.
  */
-function writeEntry({ machine, world, isQuickJs, allowsAtImport }, locales, library, imports) {
+function writeEntry({ machine, world, isQuickJs }, locales, library, imports) {
   const setup = [
     `export { engine } from "./guest/${isQuickJs ? "quickjs/engine" : "spidermonkey"}.js";`,
     'import "./guest/guards.js";',
@@ -60,7 +58,7 @@ function writeEntry({ machine, world, isQuickJs, allowsAtImport }, locales, libr
     'export { exportsOf } from "./guest/exports.js";',
     POLYFILLS,
     `guardIntl(${JSON.stringify(locales)});`,
-    allowsAtImport ? "" : 'stage.name = "import";',
+    'stage.name = "import";',
   ];
   const typed = [
     ...imports.map((name) => `import * as ${name} from "statehouse:machine/${name}@0.1.0";`),
@@ -129,11 +127,9 @@ try {
     component,
     isTypeScript: language === "ts",
     isQuickJs: !(SPIDERMONKEY in dependenciesOf(manifest)),
-    isStrict: !flags["lenient"],
-    allowsAtImport: Boolean(flags["allow-at-import"]),
     misjudgesAccess: Boolean(flags["misjudges-access"]),
   };
-  if (!flags["no-install"]) await install(settings.workspace, manifest, settings.isStrict);
+  if (!flags["no-install"]) await install(settings.workspace, manifest);
   // Only the build for SpiderMonkey writes this file, so an earlier one must not be taken for its result.
   fs.rmSync(component, { force: true });
   const project = { ...settings, machine: await findMachine(settings) };

@@ -3,7 +3,7 @@
 import * as fs from "node:fs";
 import { basename, dirname, join, relative, resolve, sep } from "node:path";
 
-import { Failure, OPT_IN } from "./failure.js";
+import { Failure } from "./failure.js";
 import { FOLDER } from "./origins.js";
 import { dependenciesOf, findProgram, upward } from "./packages.js";
 import { run } from "./run.js";
@@ -128,10 +128,9 @@ function newestIn(folder, pattern) {
 
 /**
  * Refuses the compiled files of a sibling whose sources have changed since.
- * @param {Project} project
  * @param {string[]} files The bundled files outside of node_modules.
  */
-export function checkSiblings({ isStrict }, files) {
+export function checkSiblings(files) {
   const outputs = files.flatMap((file) => {
     const root = upward(dirname(resolve(file))).find((each) => fs.existsSync(join(each, "package.json")));
     if (!root || root === process.cwd() || !file.endsWith("js")) return [];
@@ -142,7 +141,6 @@ export function checkSiblings({ isStrict }, files) {
     const source = newestIn(join(output, "../src"), /(?<!\.(d|test|spec))\.[cm]?tsx?$/);
     if (!source || source.ms <= (newestIn(output, /./)?.ms ?? 0) + CHECKOUT_MS) continue;
     const stale = `${output} is older than ${source.file}: compile that package again, or export its sources`;
-    if (isStrict) throw new Failure(stale);
-    console.error(`warning: ${stale}; ${OPT_IN}`);
+    throw new Failure(stale);
   }
 }

@@ -3,7 +3,7 @@
 import * as fs from "node:fs";
 import { join } from "node:path";
 
-import { Failure, OPT_IN } from "./failure.js";
+import { Failure } from "./failure.js";
 import { PROGRAMS, QUIETLY, dependenciesOf, findProgram, readJson, upward, versionOf } from "./packages.js";
 import { run } from "./run.js";
 
@@ -104,9 +104,8 @@ function installOptions({ manager, root }) {
  * Has the manager install the packages of the whole workspace.
  * @param {Workspace} workspace
  * @param {any} manifest
- * @param {boolean} isStrict
  */
-export async function install(workspace, manifest, isStrict) {
+export async function install(workspace, manifest) {
   const { manager, root } = workspace;
   // An installation may run this build as one of its scripts.
   const { STATEHOUSE_INSTALLING, npm_lifecycle_event: script = "" } = process.env;
@@ -114,9 +113,7 @@ export async function install(workspace, manifest, isStrict) {
   if (!manifest || (root === process.cwd() && hasOnlyTools(manifest))) return;
   if (!findProgram(manager)) {
     const missing = `${manager} installs the packages of ${root}, but is not in PATH`;
-    if (isStrict) throw new Failure(`${missing}: install it, or set \`install = false\` in statehouse.toml`);
-    console.error(`warning: ${missing}, so they may differ from package.json; ${OPT_IN}`);
-    return;
+    throw new Failure(`${missing}: install it, or set \`install = false\` in statehouse.toml`);
   }
   console.error(`installing the project's packages with ${manager}`);
   await runManager(workspace, ["install", ...installOptions(workspace)]);
