@@ -35,7 +35,7 @@ use crate::tls::TlsFiles;
         their ids and times to live, which start again. Keys are created in the order in which etcd created \
         them, so locks, elections and queues keep their order.\n\n\
         Not imported are older versions of keys, the numbers of revisions and versions, members, users, \
-        roles and alarms. Watches must start again.\n\n\
+        roles and alarms. Revisions continue above those of etcd, so watches must start again.\n\n\
         Stop all writes to the etcd and to the machine during the import. At the end both sides are read and \
         compared. If the import is interrupted, run it again with --merge.\n\n\
         Examples:\n  \
@@ -65,9 +65,10 @@ pub struct ImportEtcd {
 
 impl ImportEtcd {
     pub async fn run(self, global: &Global) -> anyhow::Result<()> {
-        let target = Target::open(global.client()?, &self.machine, self.merge).await?;
+        let mut target = Target::open(global.client()?, &self.machine, self.merge).await?;
         let source = self.read(global).await?;
         target.check(&source)?;
+        target.skip_revisions(&source).await?;
         let order = source.in_order_of_creation();
         let compared = {
             let bring = async {

@@ -107,6 +107,25 @@ impl Target {
         )
     }
 
+    /// Continues above etcd's revision, so that fencing tokens keep rising, and old watches are told of a
+    /// compaction. A machine that has keys and is ahead of etcd keeps its history.
+    pub async fn skip_revisions(&mut self, source: &ImportData) -> anyhow::Result<()> {
+        let everything = RangeRequest { count_only: true, ..all_keys() };
+        if self.revision_before > source.revision && self.range(&everything).await?.count > 0 {
+            return Ok(());
+        }
+        self.client.skip_revisions(&self.machine).await?;
+        self.revision_before = self.range(&everything).await?.revision();
+        anyhow::ensure!(
+            self.revision_before > source.revision,
+            "etcd's revision {} is above {}, which follows from the cluster's clock, so fencing tokens would \
+             fall: check the clock; no key was written",
+            source.revision,
+            self.revision_before
+        );
+        Ok(())
+    }
+
     /// Reads keys, linearizably.
     pub async fn range(&self, request: &RangeRequest) -> anyhow::Result<RangeResponse> {
         let asked = self.client.query(&self.machine, request.to_envelope(), Consistency::Linearizable);

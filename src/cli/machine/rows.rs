@@ -1,6 +1,7 @@
-//! `statehouse machine export` and `import`: the map of a stored machine as JSON lines. Both use the steps of
-//! backups, so the machine's own code takes no part.
+//! `statehouse machine export` and `import`: the map and the outbox of a stored machine as JSON lines. Both
+//! use the steps of backups, so the machine's own code takes no part.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufWriter, Read, Seek, Write};
 use std::path::Path;
@@ -22,12 +23,16 @@ use crate::json::bytes_json;
 use crate::machine::batch::AppliedState;
 use crate::machine::call::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::machine::lease::LeaseCounts;
+use crate::machine::outbox::{self, Entry};
 use crate::machine::random::SEED_ROW;
 use crate::machine::settings::{Setting, Settings};
 use crate::machine::view::Table;
 use crate::messages::World;
 use crate::messages::backup::{Content, Piece, ReadMachine, RestoreMachine, SavedMachine};
 use crate::time;
+
+/// The field that marks the line of a timer, message or webhook. Its value is the encoded [`Entry`].
+const ENTRY_FIELD: &str = "outbox";
 
 /// Fails unless the state of the module's machines is a map that makes sense without their leases.
 async fn check_module(client: &Client, module: Digest) -> anyhow::Result<()> {
@@ -43,20 +48,13 @@ async fn check_module(client: &Client, module: Digest) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints a line that describes the machine, then one for each row, all as of one index, then the trailer.
+/// Prints a line that describes the machine, then one for each row and each entry of the outbox, all as of
+/// one index, then the trailer.
 pub async fn export(client: &Client, name: &str, has_trailer: bool) -> anyhow::Result<()> {
     let machine = client.machine(name).await?;
     check_module(client, machine.module).await?;
     let request = ReadMachine { group: machine.group.0, ..ReadMachine::default() };
     let opened = client.export(ExportStep::Machine(request)).await?;
-    // After that step, which has brought the replica up to date.
-    let entries = client.machine_message(name).await?.outbox.unwrap_or_default().entries();
-    if entries > 0 {
-        output::notice(format_args!(
-            "warning: the export leaves out the timers, messages and webhooks of {name} ({entries}): to keep \
-             them, use `statehouse backup --machine {name}`"
-        ));
-    }
     let (head, mut cursor) = (AppliedState::decode(&opened.head)?, opened.cursor.unwrap_or_default());
     anyhow::ensure!(!head.is_rolling_back, "the state of {name} is being rolled back: export it afterwards");
     let mut header = json!({
@@ -90,6 +88,13 @@ pub async fn export(client: &Client, name: &str, has_trailer: bool) -> anyhow::R
             if table == Table::Store as u8 {
                 writeln!(out, "{}", json!({ "key": bytes_json(&key), "value": bytes_json(&value) }))?;
                 exported += 1;
+            } else if table == Table::Leases as u8
+                && let Some(entry) = outbox::entry_in(&key, value.clone().freeze())?
+            {
+                let line =
+                    json!({ ENTRY_FIELD: bytes_json(&value), "kind": entry.kind_name(), "id": entry.id });
+                writeln!(out, "{line}")?;
+                exported += 1;
             }
         }
     }
@@ -120,8 +125,9 @@ pub async fn import(
     }
     check_module(client, module).await?;
     // An export has no seed. It goes with the rows, so that no interruption leaves the machine without one.
-    let has_seed = client.status().await?.cluster_version >= ClusterVersion::SECRET_SEEDS;
-    let (mut spooled, state) = spool(&mut lines, has_seed)?;
+    let version = client.status().await?.cluster_version;
+    let has_seed = version >= ClusterVersion::SECRET_SEEDS;
+    let (mut spooled, state) = spool(&mut lines, version)?;
     lines.warn(as_json);
     let machine = SavedMachine {
         name: name.into(),
@@ -136,7 +142,12 @@ pub async fn import(
         let mut data = Vec::new();
         let bytes = (&mut spooled).take(PIECE_BYTES as u64).read_to_end(&mut data)?;
         if bytes == 0 {
-            client.import(ImportStep::Finish(cursor)).await?;
+            if client.import(ImportStep::Finish(cursor)).await?.outbox_paused && !as_json {
+                output::notice(format_args!(
+                    "the timers, messages and webhooks of {name} are paused, so that a copy repeats none: \
+                     start them with `statehouse outbox resume {name}`"
+                ));
+            }
             if !has_seed {
                 seed_later(client, name).await;
             }
@@ -196,16 +207,27 @@ fn header(line: Found) -> Result<(Digest, AppliedState, MachineRecord), Usage> {
 }
 
 /// Writes the rows to a temporary file, because a restore begins with their size and checksum.
-fn spool(lines: &mut ExportLines, has_seed: bool) -> anyhow::Result<(File, Content)> {
+fn spool(lines: &mut ExportLines, version: ClusterVersion) -> anyhow::Result<(File, Content)> {
     let mut out = BufWriter::new(tempfile::tempfile().context("cannot create a temporary file")?);
-    let mut last = None;
-    while let Some((key, value)) = lines.next_with(|_, line| row(line, last.as_ref()))? {
+    let (mut last, mut entries) = (None, BTreeMap::new());
+    while let Some(row) = lines.next_with(|_, line| match line.field(ENTRY_FIELD) {
+        Some(encoded) => add_entry(&mut entries, &encoded).map(|()| None),
+        None => row(line, last.as_ref()).map(Some),
+    })? {
+        let Some((key, value)) = row else { continue };
         rows::write(&mut out, Table::Store, &key, &value)
             .context("cannot write a temporary file in TMPDIR")?;
         last = Some(key);
     }
-    if has_seed {
-        rows::write(&mut out, Table::Leases, SEED_ROW, &time::secret())?;
+    let since_ms = time::Clock::start().now().wall_ms;
+    let writes = outbox::rows_for(entries.into_values().collect(), since_ms, version)?;
+    let mut of_host =
+        BTreeMap::from_iter(writes.into_iter().filter_map(|write| Some((write.key, write.value?))));
+    if version >= ClusterVersion::SECRET_SEEDS {
+        of_host.insert(SEED_ROW.to_vec(), Bytes::copy_from_slice(&time::secret()));
+    }
+    for (key, value) in of_host {
+        rows::write(&mut out, Table::Leases, &key, &value)?;
     }
     out.write_all(&[rows::END_OF_ROWS])?;
     let (mut file, mut sum) = (out.into_inner()?, blake3::Hasher::new());
@@ -213,6 +235,16 @@ fn spool(lines: &mut ExportLines, has_seed: bool) -> anyhow::Result<(File, Conte
     let checksum = Bytes::copy_from_slice(sum.update_reader(&file)?.finalize().as_bytes());
     file.rewind()?;
     Ok((file, Content { bytes: sum.count(), checksum, chunks: Vec::new() }))
+}
+
+fn add_entry(entries: &mut BTreeMap<u64, Entry>, encoded: &Found) -> Result<(), Usage> {
+    match Entry::decode(&*encoded.bytes()?) {
+        Ok(entry) if (1..1 << 62).contains(&entry.id) && !entries.contains_key(&entry.id) => {
+            entries.insert(entry.id, entry);
+            Ok(())
+        }
+        _ => encoded.expected("an entry of an outbox as `machine export` writes it, with an id of its own"),
+    }
 }
 
 fn row(line: Found, last: Option<&Vec<u8>>) -> Result<(Vec<u8>, Vec<u8>), Usage> {

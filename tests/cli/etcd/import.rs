@@ -45,8 +45,10 @@ fn keys_and_leases_of_a_snapshot_are_in_the_machine_and_say_so() {
     );
     assert_eq!(done["blake3"].as_str().map(str::len), Some(64), "{done}");
     assert_eq!((&done["keys_without_their_lease"], &done["other_keys_of_machine"]), (&json!(0), &json!(0)));
-    // One revision for each key, so none was written twice.
-    assert_eq!(done["machine_revision"], json!(129));
+    let first = pairs(&node, "").iter().filter_map(|pair| pair["create_revision"].as_i64()).min().unwrap();
+    assert!(first > 16, "fencing tokens keep rising");
+    assert_eq!(done["machine_revision"], json!(first + 127), "no key was written twice");
+    node.run(["kv", "get", "colour", "--rev", "16"]).failed(1, &["compacted"]);
 
     assert_eq!(node.run(["kv", "get", "colour"]).ok(), "blue", "the last version");
     assert_eq!(node.run(["kv", "get", "again"]).ok(), "2", "deleted and put again");

@@ -22,11 +22,12 @@ fn an_import_writes_nothing_unless_the_whole_file_fits_the_table() {
             "another order",
         ),
     ] {
-        piped(&node, "import lots", &file).failed(2, &["nothing was imported", fault]);
+        piped(&node, "import lots --update", &file).failed(2, &["nothing was imported", fault]);
     }
-    piped(&node, "import lots --ignore code", &lots(1..6)).failed(2, &["would lose its `code`", "--replace"]);
+    piped(&node, "import lots --update --ignore code", &lots(1..6))
+        .failed(2, &["would lose its `code`", "--replace"]);
     piped(&node, "import lots --ignore key --first-id 2", &new).failed(2, &["a different row"]);
-    piped(&node, "import lots --ignore code", table(&node, "export lots").ok())
+    piped(&node, "import lots --update --ignore code", table(&node, "export lots").ok())
         .failed(2, &["lose its `code`"]);
     piped(&node, "import notes", "key.1,key.2,value\na,1,\\N\n").failed(2, &[r"add --null '\N',"]);
     piped(&node, "import notes", r#"{"key":[1,"2"],"value":"x"}"#).ok();
@@ -35,12 +36,22 @@ fn an_import_writes_nothing_unless_the_whole_file_fits_the_table() {
     assert_eq!(table(&node, "export lots --format csv").text(), lots(1..3));
 
     let handed_over = lots(1..4).replace("c1", "new").replace("c3", "c1");
-    let counts = piped(&node, "import lots --json", &handed_over).json();
+    let counts = piped(&node, "import lots --update --json", &handed_over).json();
     assert_eq!(counts, json!({ "added": 1, "changed": 1, "unchanged": 1 }));
     for count in ["added", "unchanged"] {
         assert_eq!(piped(&node, "import lots --ignore key --first-id 10 --json", &new).json()[count], 3);
     }
     assert_eq!(keys(&node, "--index code"), "3 2 10 11 12 1");
+}
+
+#[test]
+fn a_repeated_import_undoes_no_later_change() {
+    let node = shop();
+    piped(&node, "import lots", &lots(1..3)).ok();
+    table(&node, "put lots 2 title=edited").ok();
+    piped(&node, "import lots", &lots(1..4)).failed(1, &["key \"2\"", "--update"]);
+    assert_has(table(&node, "rows lots").ok(), &["edited", "Lot 3"]);
+    piped(&node, "import lots", "").failed(2, &["the input is empty"]);
 }
 
 #[test]
@@ -73,12 +84,13 @@ fn an_unreadable_row_is_named_and_can_be_mended() {
     assert_eq!(json_lines(skipped.ok())[1]["value"]["open"], true, "the guest converts the third row");
 
     table(&node, "reindex lots").failed(1, &["1 failed", "table reindex shop lots"]);
-    piped(&node, "import lots --ignore tags", &lots(2..3)).failed(2, &["may lose its `tags`", "--replace"]);
+    piped(&node, "import lots --update --ignore tags", &lots(2..3))
+        .failed(2, &["may lose its `tags`", "--replace"]);
     table(&node, "put lots 2 title=t").failed(1, &["every field"]);
     let fields = "title=t seller=s code= price=1 ends=2027-01-01T00:00:00Z open=true listed= token= tags=";
     table(&node, &format!("put lots 2 {fields}")).ok();
     let mended = lots(1..4).replace("c2", "new");
-    piped(&node, "import lots", &mended).ok();
+    piped(&node, "import lots --update", &mended).ok();
     assert_eq!(keys(&node, "--index code"), "1 3 2", "the damaged row's entry is skipped");
     node.run(["outbox", "pause", "shop"]).ok();
     table(&node, "reindex lots").failed(1, &["outbox resume shop"]);

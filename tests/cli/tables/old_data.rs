@@ -15,8 +15,8 @@ fn an_export_from_before_a_conversion_is_refused() {
     for (first, second) in first.iter().zip(export()) {
         piped(&node, "import notes", first).failed(2, &["before the conversion", "--table-version 2"]);
         piped(&node, "import notes --table-version 1", first).failed(2, &["has version 1"]);
-        piped(&node, "import notes --table-version 2", first).ok();
-        piped(&node, "import notes", &second).ok();
+        piped(&node, "import notes --update --table-version 2", first).ok();
+        piped(&node, "import notes --update", &second).ok();
     }
     assert_eq!(table(&node, "export notes --plain").ok(), first[0]);
     let second = export();

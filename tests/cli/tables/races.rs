@@ -48,10 +48,10 @@ fn an_import_keeps_and_names_the_rows_that_others_write_meanwhile() {
     };
     import_during(&node, "", "lots", &lots(1..6), || call("fill 2"))
         .failed(1, &["line 2, key \"1\"", "line 3, key \"2\"", "3 of 5 rows"]);
-    piped(&node, "import lots --add-only", &lots(1..6)).failed(1, &["3 of 5 rows"]);
+    piped(&node, "import lots", &lots(1..6)).failed(1, &["3 of 5 rows"]);
     assert_eq!(titles(&node), ["lot 1", "lot 2", "Lot 3", "Lot 4", "Lot 5"]);
 
-    let done = import_during(&node, "", "lots", &lots(1..9).replace("Lot", "New"), || {
+    let done = import_during(&node, "", "lots --update", &lots(1..9).replace("Lot", "New"), || {
         table(&node, "put lots 2 title=edited code=c7").ok();
         call("remove 3");
         call("fill 1");
@@ -90,7 +90,7 @@ fn an_import_without_the_right_to_read_replaces_only_the_rows_that_were_there() 
     let ann = add(&node, &root, "ann", &[&["manage", "--machine", "shop"]]);
     let fill = || assert_eq!(run_as(&node, &root, &["call", "shop", "fill", "1"]).code, 0);
     fill();
-    import_during(&node, &ann, "lots", &lots(1..4), fill).failed(1, &["key \"2\"", "2 of 3 rows"]);
+    import_during(&node, &ann, "lots --update", &lots(1..4), fill).failed(1, &["key \"2\"", "2 of 3 rows"]);
     assert_has(run_as(&node, &root, &["table", "rows", "shop", "lots"]).ok(), &["Lot 1", "lot 2", "Lot 3"]);
     run_as(&node, &ann, &["table", "clear", "shop", "lots", "--yes"]).failed(1, &["query the machine"]);
 }
@@ -108,7 +108,7 @@ fn an_import_outlasts_an_upgrade_but_not_a_new_version_of_its_table() {
 fn edits_are_replayed_with_another_module() {
     let node = shop();
     piped(&node, "import lots", &lots(1..3)).ok();
-    piped(&node, "import lots --last-id 9", &lots(1..4).replace("Lot", "New")).ok();
+    piped(&node, "import lots --update --last-id 9", &lots(1..4).replace("Lot", "New")).ok();
     node.run(["call", "shop", "fill", "1"]).ok();
     let (file, module) =
         (write_file(node.directory(), "replay", ""), described(&node, "\"close\"", "\"end\""));

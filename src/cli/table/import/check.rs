@@ -167,7 +167,8 @@ impl<'a> FileCheck<'a> {
             .min(VALUE_BYTES_MAX)
             .saturating_sub(ENVELOPE_BYTES + 2 * json_string(table).len());
         let (repeats, spool) = (RepeatFinder::new()?, MessageSpool::new()?);
-        let may_replace = !command.add_only && !command.dry_run && command.shape.first_id.is_none();
+        let may_replace =
+            (command.update || command.replace) && !command.dry_run && command.shape.first_id.is_none();
         let snapshot = match may_replace && status.rows > 0 && (remote.has_edit_terms || !is_hidden) {
             true => remote.client.open_table_snapshot(machine, is_hidden).await?.snapshot,
             false => None,
@@ -197,7 +198,8 @@ impl<'a> FileCheck<'a> {
     async fn read(&mut self, input: Box<dyn Read>) -> anyhow::Result<()> {
         let (command, usage) = (self.command, |why: String| Usage(output::printable_lines(&why)));
         let mut provenance = Provenance::new(self.remote, command.table_version).map_err(usage)?;
-        let mut source = command.shape.open(input, self.columns).map_err(usage)?;
+        // The export of a table without rows is empty, and names its `--last-id`.
+        let mut source = command.shape.open(input, self.columns, command.last_id.is_some()).map_err(usage)?;
         if let Some(mark) = &source.origin().mark {
             provenance.add_mark(mark).map_err(usage)?;
         }
@@ -206,8 +208,7 @@ impl<'a> FileCheck<'a> {
             let next = source.next_row().map_err(|why| self.faults.add(u64::MAX, why));
             let Ok(Some((line, parsed))) = next else { break };
             provenance.add_row(source.origin()).map_err(|why| usage(format!("line {line}: {why}")))?;
-            let kept =
-                if command.replace || command.add_only { Vec::new() } else { source.missing_columns() };
+            let kept = if command.replace || !command.update { Vec::new() } else { source.missing_columns() };
             match parsed
                 .and_then(|pair| self.prepare(line, pair, kept).map_err(|why| format!("line {line}: {why}")))
             {

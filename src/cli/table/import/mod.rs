@@ -55,11 +55,11 @@ const ROW_BYTES_MAX: usize = 16 << 20;
 const NO_KEY_REMEDY: &str =
     "name the one that has the keys with --key NAME, or number the rows with --first-id N";
 
-/// Add and replace rows from a file of JSON or CSV
+/// Add rows from a file of JSON or CSV
 #[derive(Debug, Args)]
 #[command(
-    after_help = r#"Checks the whole file before it writes anything. Other rows stay, as do those that others
-write meanwhile. After an interruption, run the same command again. It reads the exports of
+    after_help = r#"Checks the whole file before it writes anything. Existing rows stay, unless you give
+--update. After an interruption, run the same command again. It reads the exports of
 PostgreSQL, sqlite3 and pandas. JSON is one object for each row, on lines or in an array:
 {"key":7,"value":{"title":"Chair"}} or {"key":7,"title":"Chair"}.
 
@@ -75,12 +75,12 @@ pub struct ImportTable {
     file: Option<PathBuf>,
     #[command(flatten)]
     shape: FileShape,
-    /// Replace rows even if that resets fields that the file lacks
+    /// Replace the rows that differ from the file's; otherwise they stay, and the command exits with 1
+    #[arg(long)]
+    update: bool,
+    /// Like --update, even if that resets fields that the file lacks
     #[arg(long)]
     replace: bool,
-    /// Replace no row; name those that differ from the file's, and exit with 1
-    #[arg(long, conflicts_with = "replace")]
-    add_only: bool,
     /// Confirm that the values are meant for this version of the table
     #[arg(long, value_name = "N")]
     table_version: Option<u64>,
@@ -167,6 +167,7 @@ impl FileShape {
         &'a self,
         input: Box<dyn Read>,
         columns: &'a RowColumns<'a>,
+        may_be_empty: bool,
     ) -> Result<Box<dyn RowSource + 'a>, String> {
         let key = &columns.table.key;
         if self.first_id.is_some() && !has_ids(columns.table) {
@@ -180,6 +181,9 @@ impl FileShape {
             ));
         }
         let text = DecodedText::open(input, self.encoding)?;
+        if text.beginning().trim().is_empty() && !may_be_empty {
+            return Err("the input is empty: check the command that has written it".into());
+        }
         let is_json = text.beginning().trim_start().chars().next().is_none_or(|first| "{[".contains(first));
         // A shell's `> rows.csv` gives JSON that name too.
         let is_export = text.beginning().starts_with(r#"{"key":"#);

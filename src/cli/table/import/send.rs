@@ -67,17 +67,12 @@ pub(super) async fn send(
         signal = caught.next() => Err(anyhow!("interrupted by {}", signals::name(signal))),
     };
     let (written, left_out) = (sender.written(), sender.left_out);
-    sent.with_context(|| {
-        format!(
-            "the import stopped after {written} of {rows} rows (repeat it; with --add-only if others may \
-             have added rows with its keys)"
-        )
-    })?;
+    sent.with_context(|| format!("the import stopped after {written} of {rows} rows (repeat it)"))?;
     ensure!(
         left_out == 0,
         "{written} of {rows} rows were imported, and the {left_out} named above were left out, to keep the \
-         writes of others. Import them with other keys or values; a repetition without --add-only replaces \
-         the rows that have their keys"
+         table's. Import them with other keys or values, or give --update to replace the rows that have \
+         their keys"
     );
     Ok(sender.counts)
 }

@@ -28,7 +28,7 @@ fn people() -> TableDescription {
 fn read(table: &TableDescription, file: impl Into<Vec<u8>>, flags: &str) -> Result<Vec<KeyValue>, String> {
     let Flags { shape } = Flags::parse_from(format!("import {flags}").split_whitespace());
     let (columns, mut rows, file) = (RowColumns::of(table), Vec::new(), io::Cursor::new(file.into()));
-    let mut source = shape.open(Box::new(file), &columns)?;
+    let mut source = shape.open(Box::new(file), &columns, false)?;
     while let Some((_, row)) = source.next_row()? {
         rows.push(row?);
     }

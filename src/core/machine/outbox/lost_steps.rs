@@ -1,5 +1,6 @@
-//! Sets the timers again with which a guest library builds indexes and converts rows. An export has the
-//! library's rows of progress, which name these timers, but not the outbox. From cluster version 10 on.
+//! Sets the timers again with which a guest library builds indexes and converts rows. An export of release
+//! 0.6.0 or earlier has the library's rows of progress, which name these timers, but not the outbox.
+//! From cluster version 10 on.
 
 use bytes::Bytes;
 

@@ -47,7 +47,9 @@ pub(super) use self::lineage::Lineage;
 pub use self::numbers::NumberSet;
 pub use self::request::{Field, HttpRequest, HttpResponse};
 pub use self::rows::Summary;
-pub use self::rows::{Due, changed_by, due, find, lanes, list, queued_by, summary, write_last_id};
+pub use self::rows::{
+    Due, changed_by, due, entry_in, find, lanes, list, queued_by, rows_for, summary, write_last_id,
+};
 pub(super) use self::rows::{ENTRY_ROWS, rolled_back};
 pub use self::steps::OutboxStep;
 pub use self::steps::{Claim, Ids, Postponement, Step, is_limit};

@@ -13,6 +13,7 @@
 //! need not skip the deleted rows before it. Applying a batch never scans.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
@@ -22,7 +23,7 @@ use crate::error::{Fault, REPAIR};
 use crate::id::ClusterVersion;
 use crate::machine::overlay::{Overlay, Write};
 use crate::machine::prefixes::{self, rows_of};
-use crate::machine::view::{Direction, Span, Table, View};
+use crate::machine::view::{Direction, MemoryView, Span, Table, View};
 
 const SUMMARY_KEY: &[u8] = prefixes::OUTBOX_SUMMARY;
 const WAITING: &[u8] = prefixes::OUTBOX_WAITING;
@@ -270,6 +271,27 @@ pub fn changed_by(writes: &[Write]) -> Result<Vec<(u64, Option<Entry>)>, Fault> 
 pub fn write_last_id(view: &dyn View, last_id: u64) -> Result<Write, Fault> {
     let row = Summary { last_id, ..summary(view)?.unwrap_or_default() }.encode_to_vec();
     Ok(Write { table: Table::Leases, key: SUMMARY_KEY.to_vec(), value: Some(row.into()) })
+}
+
+/// The entry that a row of `Table::Leases` holds, if the row is one.
+pub fn entry_in(key: &[u8], row: Bytes) -> Result<Option<Entry>, Fault> {
+    (key.starts_with(WAITING) || key.starts_with(FAILED)).then(|| decode(row)).transpose()
+}
+
+/// The rows of a new outbox with the entries of an export, which keep their ids and times.
+pub fn rows_for(entries: Vec<Entry>, since_ms: u64, version: ClusterVersion) -> Result<Vec<Write>, Fault> {
+    let mut overlay = Overlay::over(Arc::new(MemoryView::default()));
+    let mut outbox = Outbox { overlay: &mut overlay, now_ms: 0, version };
+    for mut entry in entries {
+        outbox.update(|summary| {
+            summary.since_ms = since_ms;
+            summary.last_id = summary.last_id.max(entry.id);
+        })?;
+        // To its receivers, the imported machine is a new sender.
+        outbox.number(&mut entry, 0)?;
+        outbox.insert(entry)?;
+    }
+    Ok(overlay.into_writes())
 }
 
 /// The value that a rollback of the state gives a row of the host. The summary keeps its ids and the time of
