@@ -25,7 +25,8 @@ fn a_timer_has_the_present_limits_of_its_user() {
     WAIT.until("the timer fires", || as_root("query a log").lines().count() == 200);
     assert!(!as_root("query a log").contains("user="), "a timer has an owner, but no user");
     as_ann("times 200 note hello").failed(1, &["12288 bytes"]);
-    as_ann("times 5 after 3600000 note x").ok();
+    // The session of the command is the fifth.
+    as_ann("times 4 after 3600000 note x").ok();
 }
 
 #[test]

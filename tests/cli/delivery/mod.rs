@@ -1,5 +1,6 @@
 //! Timers, messages and webhooks on real nodes, with the guest `courier`.
 
+mod counts;
 mod destinations;
 mod doubts;
 mod limits;

@@ -43,6 +43,41 @@ fn a_post_is_sent_once_unless_its_service_heeds_keys() {
 }
 
 #[test]
+fn a_webhook_without_a_secret_is_sent_once() {
+    let service = Receiver::start(|body, earlier| {
+        Some(match (body, earlier) {
+            ("cut", _) => String::new(),
+            ("busy", 0) => response(429, "retry-after: 600\r\n", ""),
+            _ => response(200, "", ""),
+        })
+    });
+    let node = one_node(&["a"]);
+    node.run(["destination", "set", "chat", &service.url, "--machine=a", "--no-secret"]).ok();
+    for (done, (body, outcome)) in [("cut", "unknown"), ("whole", "answered")].into_iter().enumerate() {
+        apply(&node, "a", &format!("call chat {body}"));
+        assert_has(&wait_rows(&node, "a", done + 1)[done], &[outcome]);
+        assert_eq!(service.with_body(body).len(), 1);
+    }
+
+    apply(&node, "a", "call chat busy");
+    wait_outbox(&node, "a", &[("blocked", 1)]);
+    run(&node, "outbox retry a --all").ok();
+    assert_has(&wait_rows(&node, "a", 3)[2], &["answered"]);
+}
+
+#[test]
+fn credentials_never_travel_to_another_computer_without_tls() {
+    let node = Node::temporary(&[]);
+    let set = |url| {
+        node.run(["destination", "set", "api", url, "--machine=a", "--header=Authorization: Bearer key"])
+    };
+    let refused = set("http://api.invalid/");
+    assert!(refused.code != 0 && refused.stderr.contains("https://"), "{refused:?}");
+    set("https://api.invalid/").ok();
+    set("http://127.0.0.1:1/").ok();
+}
+
+#[test]
 fn requests_arrive_at_most_once_while_leaders_are_killed_and_each_reply_is_true() {
     const ROUNDS: usize = 2;
     const ROUND_REQUESTS: usize = 500;
@@ -144,7 +179,7 @@ fn a_service_decides_about_retries_and_its_last_response_is_kept() {
 /// A header's value was masked within a number, and the reply had invalid JSON with the status `answered`.
 #[test]
 fn only_declared_secrets_are_masked_and_never_in_silence() {
-    let (node, service) = start(&["--header=X-Auth-User: 4815162"]);
+    let (node, service) = start(&["--header=X-Account: 4815162"]);
     let file = write_file(node.directory(), "headers", "X-Auth-User: 4815162\n");
     allow(&node, "declared", &service.url, &["--header=X-Auth-User: 4815162", "--mask=x-auth-user"]);
     allow(&node, "implied", &service.url, &["--headers-file", &file]);

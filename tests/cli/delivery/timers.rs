@@ -42,8 +42,9 @@ fn crashes_that_no_client_sees_are_reported_and_their_timers_kept() {
     let id = apply(&node, "a", "after 0 fragile note released");
     assert!(wait_outbox(&node, "a", &[("failed", 1)]).to_string().contains("the command crashed"));
     let metrics = node.page("/metrics").1;
+    // Two attempts of the timer, the lease, and the sessions of three commands.
     for name in ["traps_total", "unattended_crashes_total"] {
-        assert!(metrics.contains(&format!("statehouse_machine_{name}{{machine=\"a\"}} 3\n")), "{metrics}");
+        assert!(metrics.contains(&format!("statehouse_machine_{name}{{machine=\"a\"}} 6\n")), "{metrics}");
     }
     let stderr = node.stop();
     assert!(stderr.contains("an input without a client crashed"), "{stderr}");

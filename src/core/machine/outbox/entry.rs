@@ -96,7 +96,7 @@ pub struct Entry {
     /// For a webhook that is a request. From cluster version 10 on.
     #[prost(message, optional, boxed, tag = "33")]
     pub request: Option<Box<HttpRequest>>,
-    /// For a request that is sent at most once: the token of the attempt that has begun; otherwise 0. From
+    /// For an entry that is sent at most once: the token of the attempt that has begun; otherwise 0. From
     /// cluster version 11 on, as is the next field.
     #[prost(fixed64, tag = "34")]
     pub claim: u64,
@@ -106,6 +106,9 @@ pub struct Entry {
     /// Empty unless a command with a key has caused it: see `lineage`. From cluster version 12 on.
     #[prost(bytes = "bytes", tag = "36")]
     pub lineage: Bytes,
+    /// For a timer that keeps a failed occurrence: the user of its schedule. From cluster version 12 on.
+    #[prost(string, tag = "37")]
+    pub schedule: String,
 }
 
 impl Entry {
@@ -130,11 +133,11 @@ impl Entry {
         !self.reason.is_empty() && !self.is_unsent || self.claim != 0
     }
 
-    /// Whether it is a request that has certainly had no effect, if all its attempts were claimed. The
-    /// history that a restore or a rollback has dropped may have had a claim.
+    /// Whether it is a request or webhook that has certainly had no effect, if all its attempts were claimed.
+    /// The history that a restore or a rollback has dropped may have had a claim.
     #[doc(hidden)]
     pub fn is_claimable(&self, summary: &Summary) -> bool {
-        self.request.is_some() && !self.is_in_doubt() && self.id > summary.fork_id
+        self.kind() == Kind::Webhook && !self.is_in_doubt() && self.id > summary.fork_id
     }
 
     /// The ticks of a repeating timer that were refused in a row.

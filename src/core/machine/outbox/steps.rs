@@ -20,6 +20,7 @@ use crate::machine::guest::Input;
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::quota::Owner;
 use crate::machine::table_editor::shown;
+use crate::machine::triggers::FailedOccurrence;
 
 /// The pause after the first failed attempt. Each further one doubles it.
 const PAUSE_MS_FIRST: u64 = 1_000;
@@ -33,7 +34,7 @@ const IDS_PER_MS: u64 = 1_000;
 #[derive(Clone, PartialEq, Eq, Message)]
 #[non_exhaustive]
 pub struct OutboxStep {
-    #[prost(oneof = "Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     #[doc(hidden)]
     pub step: Option<Step>,
     /// The owners of its entries whose limits have changed since. From cluster version 9 on.
@@ -72,12 +73,17 @@ pub enum Step {
     /// Records the start of an attempt, unless the request may have arrived. From cluster version 11 on.
     #[prost(message, tag = "9")]
     Claim(Claim),
+    /// Ends an occurrence of a schedule whose command crashes, and keeps it as a failed timer. From cluster
+    /// version 12 on.
+    #[prost(message, tag = "10")]
+    KeepOccurrence(Box<FailedOccurrence>),
 }
 
 impl OutboxStep {
     /// The first cluster version that has this step.
     pub(in crate::machine) fn needed_version(&self) -> ClusterVersion {
         let of_step = self.step.as_ref().map_or(ClusterVersion::MESSAGES, |step| match step {
+            Step::KeepOccurrence(_) => ClusterVersion::SAFE_DEFAULTS,
             Step::Claim(_) => ClusterVersion::SINGLE_ATTEMPTS,
             Step::Postpone(it) if it.claim != 0 || it.response.is_some() => ClusterVersion::SINGLE_ATTEMPTS,
             Step::Fire(_)
@@ -106,7 +112,7 @@ pub struct Ids {
     pub ids: Vec<u64>,
 }
 
-/// The start of an attempt of a request that is sent at most once.
+/// The start of an attempt of a request or webhook that is sent at most once.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Claim {
     #[prost(uint64, tag = "1")]
@@ -114,6 +120,11 @@ pub struct Claim {
     /// A random number other than 0, by which the leader recognizes its own claim.
     #[prost(fixed64, tag = "2")]
     pub token: u64,
+}
+
+impl Claim {
+    /// The token for a webhook that gets no attempt, because an unrecorded one may have arrived.
+    pub const SPENT: u64 = 1;
 }
 
 /// A failed attempt of a webhook.
@@ -160,6 +171,7 @@ impl BatchRun<'_> {
             Some(Step::Fork(())) => self.fork_outbox()?,
             Some(Step::SkipIds(seen)) => self.outbox().update(|summary| summary.skip_to(*seen))?,
             Some(Step::Claim(claim)) => self.claim(*claim)?,
+            Some(Step::KeepOccurrence(occurrence)) => self.keep_occurrence(occurrence)?,
             None => return Ok(Outcome::Host(HostCode::Invalid)),
         }
         Ok(done())
@@ -258,7 +270,12 @@ impl BatchRun<'_> {
         self.charge_owner_of(entry);
         // The ticks of a repeating timer would all have the same one.
         let lineage = if entry.interval_ms == 0 { Lineage::read(&entry.lineage) } else { None };
+        let sender = self.call_state().packed_user().to_owned();
+        if !entry.schedule.is_empty() {
+            self.call_state().set_user(&entry.schedule);
+        }
         let receipt = self.command_from(source, origin, lineage, entry.id, entry.payload.clone())?;
+        self.call_state().set_user(&sender);
         if entry.attempts == 0 && receipt.status() == Status::Failed && is_limit(&receipt.body) {
             let owner =
                 entry.owner.as_ref().map(|owner| format!(" of {}", shown(&owner.user))).unwrap_or_default();
@@ -327,11 +344,35 @@ impl BatchRun<'_> {
         Ok(())
     }
 
+    fn keep_occurrence(&mut self, occurrence: &FailedOccurrence) -> Result<(), Fault> {
+        let FailedOccurrence { user, previous_ms, at_ms, command } = occurrence;
+        if self.pass_occurrence(user, *previous_ms, *at_ms)? {
+            let timer = Entry {
+                payload: command.clone(),
+                schedule: user.clone(),
+                created_ms: self.time_ms,
+                start_ms: *at_ms,
+                ..Entry::default()
+            };
+            let receipt = Receipt::new(
+                0,
+                Status::Failed,
+                format!("an occurrence of {user} crashed until the next was due"),
+            );
+            self.outbox().insert(failed(timer, &receipt))?;
+        }
+        Ok(())
+    }
+
     fn claim(&mut self, Claim { id, token }: Claim) -> Result<(), Fault> {
         let summary = self.outbox().summary()?.unwrap_or_default();
-        let Some(entry) = self.outbox().find(id)?.filter(|it| it.is_claimable(&summary)) else {
-            return Ok(());
+        let has_webhooks = self.version >= ClusterVersion::SAFE_DEFAULTS;
+        let may_claim = |entry: &Entry| match (&entry.request, token) {
+            (Some(_), _) => entry.is_claimable(&summary),
+            (None, Claim::SPENT) => has_webhooks && entry.kind() == Kind::Webhook && entry.claim == 0,
+            (None, _) => has_webhooks && !entry.is_failed && entry.is_claimable(&summary),
         };
+        let Some(entry) = self.outbox().find(id)?.filter(may_claim) else { return Ok(()) };
         self.outbox().remove(&entry)?;
         self.outbox().insert(Entry { claim: token, ..entry }).map(drop)
     }
@@ -340,13 +381,19 @@ impl BatchRun<'_> {
         let Postponement { id, due_ms, reason, retry_after_ms, is_unsent, code, claim, response } =
             postponement;
         // A cancellation or a rewind changes the due time of a request, whose attempt must count even so.
+        let is_current = |entry: &Entry| entry.due_ms == *due_ms || entry.request.is_some();
+        let keeps_doubts = self.version >= ClusterVersion::SAFE_DEFAULTS;
         let is_meant = |entry: &Entry| {
-            entry.kind() == Kind::Webhook
-                && !entry.is_failed
-                && (entry.due_ms == *due_ms || entry.request.is_some())
+            entry.kind() == Kind::Webhook && !entry.is_failed && (keeps_doubts || is_current(entry))
         };
         let Some(mut entry) = self.outbox().find(*id)?.filter(is_meant) else { return Ok(()) };
         self.outbox().remove(&entry)?;
+        if !is_current(&entry) {
+            // A retry has overtaken the attempt, of which only the doubt counts.
+            let claim = if entry.claim == *claim { 0 } else { entry.claim };
+            let entry = Entry { claim, is_unsent: entry.is_unsent && *is_unsent, ..entry };
+            return self.outbox().insert(entry).map(drop);
+        }
         if let Some(request) = &mut entry.request {
             if *code != 0 {
                 request.last_code = *code;
@@ -361,6 +408,9 @@ impl BatchRun<'_> {
             let due_ms = self.time_ms + RETRY_AFTER_MS_MAX.min(*retry_after_ms);
             let entry = Entry { attempts, is_unsent, due_ms, reason: reason.clone(), ..entry };
             return self.outbox().insert(entry).map(drop);
+        }
+        if entry.claim == *claim {
+            entry.claim = 0;
         }
         let entry = self.after_failure(entry, reason.clone(), RETRY_AFTER_MS_MAX.min(*retry_after_ms));
         let is_unsent = *is_unsent && self.version >= ClusterVersion::DEFERRED_LIMITS;
@@ -413,8 +463,14 @@ fn retry(outbox: &mut Outbox, entry: Entry) -> Result<bool, Fault> {
     // The receiver has seen the id of a failed message, and would not apply it again.
     let id = if entry.kind() == Kind::Message { 0 } else { entry.id };
     let ticks = entry.ticks.map(|ticks| Ticks { refusals: 0, ..ticks });
-    // An attempt may be under way, whose failure will now be recorded only for a request.
-    let entry = Entry { ticks, is_unsent: entry.is_unsent && entry.request.is_some(), ..entry };
+    // An attempt may be under way. Before cluster version 12, its failure is recorded only for a request.
+    let is_recorded = entry.request.is_some() || outbox.version >= ClusterVersion::SAFE_DEFAULTS;
+    let entry = Entry { ticks, is_unsent: entry.is_unsent && is_recorded, ..entry };
+    // The operator wants a second attempt of a webhook that is sent at most once. So it begins anew.
+    let (id, entry) = match entry.is_failed && entry.claim != 0 {
+        true => (0, Entry { claim: 0, is_unsent: true, ..entry }),
+        false => (id, entry),
+    };
     outbox.insert(Entry { id, due_ms: 0, attempts: 0, is_failed: false, ..entry })?;
     Ok(true)
 }

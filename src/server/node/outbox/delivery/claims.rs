@@ -1,4 +1,5 @@
-//! Lets a request be sent at most once, by recording its attempt in the log before it begins.
+//! Lets a request or an unsigned webhook be sent at most once, by recording its attempt in the log before it
+//! begins.
 //!
 //! The machine stores the first claim of a request, and refuses all others. Only the leader that has made
 //! that claim sends the request. Any other finds it, and ends the request as `unknown`.
@@ -26,11 +27,15 @@ impl Deliveries {
         let forks = sender.replica.forks();
         let summary = outbox::summary(&*sender.replica.read_state().view)?.unwrap_or_default();
         if !entry.is_claimable(&summary) {
+            if entry.request.is_none() && entry.claim == 0 {
+                // Lets `outbox retry` know that the webhook needs a new start.
+                self.record(sender, Step::Claim(Claim { id: entry.id, token: Claim::SPENT }), forks).await;
+            }
             let why = "the request is not sent again, because its service ignores idempotency keys";
             let code = entry.request.as_ref().map_or(0, |request| request.last_code);
             return Ok(Claimed::Lost(settle(Receipt { code, ..in_doubt(entry.id, why, &[]) })));
         }
-        let token = time::seed().max(1);
+        let token = time::seed().max(Claim::SPENT + 1);
         self.record(sender, Step::Claim(Claim { id: entry.id, token }), forks).await;
         // The state decides, because a proposal that has failed may still have been applied.
         let stored = outbox::find(&*sender.replica.read_state().view, entry.id)?;

@@ -1,10 +1,10 @@
 //! Masks the secrets of a destination in its responses. A response goes into the log and to the machine,
 //! whose users are no administrators.
 //!
-//! Promises: only credentials and declared secrets are masked, and the caller learns which of them were. The
-//! exception is a destination from before cluster version 11, which could declare none. It keeps the guess
-//! of its release, so that no secret leaks after an upgrade: the parts with names like those of credentials,
-//! and in the body of an error, which may quote the request, all parts.
+//! Promises: the caller learns which parts were masked. If the operator has listed the secrets, only those
+//! and the credentials are masked. Otherwise an error, which may quote the request, loses every value of the
+//! destination; a success loses those from variables and files, and those with names like those of
+//! credentials.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,10 @@ const SECRET_BYTES_MIN: usize = 6;
 /// The last word of this length in a secret is masked alone too, because no escaping changes it. Earlier
 /// words are often public, as the header of a JWT is.
 const WORD_BYTES_MIN: usize = 16;
-/// Release 0.5.0 took a part for a credential if its name contained one of these.
+/// Headers that describe a request or its sender, and whose values responses often share.
+const PUBLIC_HEADERS: [&str; 5] =
+    ["accept", "accept-encoding", "accept-language", "content-type", "user-agent"];
+/// A part counts as a credential if its name contains one of these.
 const GUESSED_NAMES: [&str; 8] = ["auth", "code", "cookie", "key", "pass", "secret", "sig", "token"];
 
 /// The texts that one response must not show.
@@ -67,26 +70,27 @@ impl Mask {
             Some(Masking { parts, is_stated: true }) => {
                 parts.iter().for_each(|it| mask.add_part(destination, it, true))
             }
-            // Answers often have links below the path.
-            Some(_) => mask.add_uncertain(destination, |part| part != Masking::PATH),
-            None => mask.add_uncertain(destination, is_guessed),
+            masking => {
+                let hidden = masking.as_ref().map_or(&[][..], |masking| &masking.parts);
+                // Answers often have links below the path.
+                let is_hidden = |part: &str| part != Masking::PATH && hidden.iter().any(|it| it == part);
+                mask.add_uncertain(destination, |part| is_hidden(part) || is_guessed(part));
+            }
         }
         mask
     }
 
-    /// Extends the mask for the body of an error.
+    /// Extends the mask for an error.
     pub fn for_error(mut self, destination: &Destination) -> Mask {
-        self.add_uncertain(destination, |_| true);
+        if destination.masking.as_ref().is_none_or(|masking| !masking.is_stated) {
+            self.add_uncertain(destination, |part| !PUBLIC_HEADERS.contains(&part));
+        }
         self
     }
 
     /// Adds some of the parts that may be secrets, although the operator has not said so.
     fn add_uncertain(&mut self, destination: &Destination, is_masked: impl Fn(&str) -> bool) {
-        let parts = match &destination.masking {
-            Some(Masking { parts, .. }) => parts.clone(),
-            None => destination.maskable_parts(),
-        };
-        for part in parts.into_iter().filter(|part| is_masked(part)) {
+        for part in destination.maskable_parts().into_iter().filter(|part| is_masked(part)) {
             if self.secrets.iter().all(|secret| secret.part != part) {
                 self.add_part(destination, &part, false);
             }
@@ -181,8 +185,8 @@ mod tests {
     }
 
     #[test]
-    fn only_credentials_and_declared_secrets_are_masked() {
-        let plain = destination(Some(Masking::default()));
+    fn with_a_list_only_credentials_and_declared_secrets_are_masked() {
+        let plain = destination(Some(Masking::stated([])));
         let declared = destination(Some(Masking::stated(["/", "?api_key", "X-Auth-User"].map(String::from))));
         let [plain, declared] = [plain, declared].map(|it| Mask::new(&it, Some("a-token")).for_error(&it));
         for (text, without, with) in [
@@ -211,13 +215,14 @@ mod tests {
     }
 
     #[test]
-    fn a_destination_of_an_earlier_release_loses_its_keys_and_in_errors_all_its_parts() {
-        let released = destination(None);
-        assert_eq!(masked_part(&Mask::new(&released, None), "open sesame"), "?api_key");
-        for (text, part) in [("lisbon", "?shop"), ("0123456789abcdef", "/")] {
-            let mask = Mask::new(&released, None);
-            assert_eq!(masked_part(&mask, text), "");
-            assert_eq!(masked_part(&mask.for_error(&released), text), part);
+    fn without_a_list_a_response_loses_the_keys_and_an_error_every_value() {
+        for unlisted in [destination(None), destination(Some(Masking::default()))] {
+            assert_eq!(masked_part(&Mask::new(&unlisted, None), "open sesame"), "?api_key");
+            for (text, part) in [("lisbon", "?shop"), ("0123456789abcdef", "/")] {
+                let mask = Mask::new(&unlisted, None);
+                assert_eq!(masked_part(&mask, text), "");
+                assert_eq!(masked_part(&mask.for_error(&unlisted), text), part);
+            }
         }
     }
 }

@@ -102,7 +102,15 @@ async fn fetch(http: &Client, client: &OauthClient) -> Result<(Arc<str>, u64), S
     if !response.status().is_success() {
         let code = ERROR_CODES.into_iter().find(|code| json["error"] == *code);
         let code = code.map(|code| format!(" ({code})")).unwrap_or_default();
-        return Err(format!("its server responded with {}{code}: check `oauth`", response.status()));
+        let is_changed = [client_id, client_secret].into_iter().any(|text| escaped(text) != *text);
+        let hint = match is_changed && !secret_in_body {
+            true => {
+                ". The header has the id and the secret percent-encoded, which some servers do not \
+                expect: try `secret_in_body = true`"
+            }
+            false => "",
+        };
+        return Err(format!("its server responded with {}{code}: check `oauth`{hint}", response.status()));
     }
     token_in(&json)
 }

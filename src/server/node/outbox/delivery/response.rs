@@ -12,7 +12,7 @@ use super::decoding::{self, DecodedBody};
 use super::http::{Attempt, Dispatch, Reach};
 use super::masking::{Mask, MaskedParts, SECRET_BYTES_MAX};
 use super::throttle::Condition;
-use crate::machine::outbox::{Field, HttpResponse, RESPONSE_BYTES_MAX, RequestRules, Status};
+use crate::machine::outbox::{Field, HttpResponse, RESPONSE_BYTES_MAX, RequestRules, Status, is_refusal};
 
 /// Lists the parts of the destination that were masked in a response.
 const MASKED_HEADER: &str = "statehouse-masked";
@@ -83,7 +83,10 @@ pub(super) async fn read(
 fn is_retried(response: &Response, sent: &Dispatch, asks_for_pause: bool) -> bool {
     let code = response.status();
     let has_stale_token = code == StatusCode::UNAUTHORIZED && sent.token.is_some_and(|token| !token.is_new);
-    let Some(rules) = sent.rules() else { return has_stale_token || is_temporary(code) };
+    let Some(rules) = sent.rules() else {
+        let has_no_effect = is_refusal(code.as_u16());
+        return (has_stale_token || is_temporary(code)) && (has_no_effect || !sent.is_sent_once);
+    };
     if !code.is_client_error() && !code.is_server_error() {
         return false;
     }
@@ -120,12 +123,12 @@ async fn show(
         response.headers_mut().remove(CONTENT_LENGTH);
     }
     let mut mask = Mask::new(sent.destination, sent.token.map(|token| &*token.text));
-    let mut in_head = MaskedParts::default();
-    let mut head =
-        sent.rules().map(|_| shown_headers(response.headers(), &mask, &mut in_head)).unwrap_or_default();
     if response.status().as_u16() >= 400 {
         mask = mask.for_error(sent.destination);
     }
+    let mut in_head = MaskedParts::default();
+    let mut head =
+        sent.rules().map(|_| shown_headers(response.headers(), &mask, &mut in_head)).unwrap_or_default();
     let body = mask.apply(&decoded.bytes, kept_bytes, masked).into();
     // A destination of an earlier release keeps its outcomes, and only the header and `doctor` report this.
     let may_have_lost_data = !masked.uncertain.is_empty() && sent.destination.masking.is_some();

@@ -19,6 +19,7 @@ use crate::error::Error;
 use crate::id::ClusterVersion;
 use crate::machine::outbox::{
     self, Due, Entry, Kind, Lane, Postponement, RESPONSE_BYTES_MAX, Receipt, Receipts, Status, Step,
+    is_refusal,
 };
 use crate::machine::random::SecretSeed;
 use crate::node::background;
@@ -133,21 +134,28 @@ impl Deliveries {
         warn(sender, gate, entry, &attempt);
         // A rewind may have happened meanwhile.
         is_in_doubt |= claim == 0 && may_have_arrived(sender, entry);
-        let Some(request) = &entry.request else { return Ok(Some(step_after(attempt, entry, is_in_doubt))) };
+        let Some(request) = &entry.request else {
+            return Ok(Some(step_after(attempt, entry, is_in_doubt, claim)));
+        };
         let has_version = self.catalog.load().version() >= ClusterVersion::SINGLE_ATTEMPTS;
         let keeps_response = has_version && has_room_for_response(sender);
         let facts = AttemptFacts { is_in_doubt, claim, keeps_response };
         Ok(Some(requests::step_after(attempt, entry, request, facts)))
     }
 
-    /// Whether an entry is a request that must arrive at most once.
+    /// Whether an entry must arrive at most once.
     fn sends_once(&self, destination: &Destination, entry: &Entry) -> bool {
-        let (Some(rules), Some(request)) = (&destination.rules, &entry.request) else { return false };
         // Nodes of 0.6.0 repeat a POST unless the destination forbids that.
-        let is_agreed = rules.idempotency_keys.is_some()
-            || self.catalog.load().version() >= ClusterVersion::SAFE_DEFAULTS;
+        let is_default = self.catalog.load().version() >= ClusterVersion::SAFE_DEFAULTS;
+        let is_single = match (&destination.rules, &entry.request) {
+            (Some(rules), Some(request)) => {
+                (is_default || rules.idempotency_keys.is_some()) && rules.sends_once(&request.method)
+            }
+            // Only a receiver of Standard Webhooks, which has a secret, is known to heed their ids.
+            _ => is_default && destination.secrets.is_empty(),
+        };
         // This node may not have learned yet of the setting under which another has made its claim.
-        is_agreed && rules.sends_once(&request.method) || entry.claim != 0
+        is_single || entry.claim != 0
     }
 
     /// The step that ends a webhook whose destination does not exist, or does not admit it or its machine.
@@ -243,16 +251,19 @@ pub(super) fn may_have_arrived(sender: &Sender, entry: &Entry) -> bool {
 }
 
 /// The step that records an attempt.
-fn step_after(Attempt { reach, reason, .. }: Attempt, entry: &Entry, is_in_doubt: bool) -> Step {
+fn step_after(Attempt { reach, reason, .. }: Attempt, entry: &Entry, is_in_doubt: bool, claim: u64) -> Step {
     let (asked_ms, is_unsent) = match reach {
         Reach::Unsent => (0, !is_in_doubt),
-        Reach::Failed { retry_after_ms, .. } => (retry_after_ms, false),
+        Reach::Failed { code, .. } if claim != 0 && !is_refusal(code) => {
+            return settle(in_doubt(entry.id, &reason, &[]));
+        }
+        Reach::Failed { retry_after_ms, .. } => (retry_after_ms, claim != 0),
         Reach::Ended { status, code, shown } => {
             // Only the machine gets the body. Without a reply, it would become the reason in listings.
             let body = if entry.reply.is_some() { shown.body } else { Bytes::new() };
             return settle(match status {
                 Status::Unknown => in_doubt(entry.id, &reason, &body),
-                Status::Refused if is_in_doubt => in_doubt(entry.id, &reason, &body),
+                Status::Refused if is_in_doubt || code >= 500 => in_doubt(entry.id, &reason, &body),
                 _ => Receipt { code: code.into(), ..Receipt::new(entry.id, status, body) },
             });
         }
@@ -264,6 +275,7 @@ fn step_after(Attempt { reach, reason, .. }: Attempt, entry: &Entry, is_in_doubt
         reason,
         retry_after_ms,
         is_unsent,
+        claim,
         ..Postponement::default()
     })
 }

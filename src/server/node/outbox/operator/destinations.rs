@@ -11,6 +11,7 @@ use reqwest::Url;
 use reqwest::header::{HeaderName, HeaderValue};
 use tokio::sync::Mutex;
 
+use crate::access::CREDENTIAL_HEADERS;
 use crate::access::v1::OauthClient;
 use crate::catalog::{self, Destination, DestinationChange, Header, NAME_BYTES_MAX};
 use crate::error::Error;
@@ -21,7 +22,7 @@ use crate::node::local_catalog::LocalCatalog;
 use crate::node::report::Reports;
 use crate::node::requester::Requester;
 use crate::node::router::Router;
-use crate::time;
+use crate::{http_client, time};
 
 const URL_BYTES_MAX: usize = 2 << 10;
 const HEADERS_MAX: usize = 32;
@@ -66,6 +67,7 @@ impl Destinations {
                 new.name
             )));
         }
+        check_encryption(&new).map_err(Error::Invalid)?;
         self.check_version(&mut new).await?;
         if let Some(former) = former.as_ref().filter(|_| keeps_secrets) {
             new.secrets.clone_from(&former.secrets);
@@ -79,7 +81,7 @@ impl Destinations {
 
     /// Checks a destination, and returns the one that it would replace.
     pub async fn replaced_by(&self, new: &mut Destination) -> Result<Option<Arc<Destination>>, Error> {
-        check(new).map_err(Error::Invalid)?;
+        check(new).and_then(|()| check_encryption(new)).map_err(Error::Invalid)?;
         self.check_version(new).await?;
         self.find(&new.name).await
     }
@@ -204,6 +206,25 @@ fn check(destination: &Destination) -> Result<(), String> {
     }
     if !TIMEOUT_MS.contains(timeout_ms) {
         return Err(format!("a timeout of {timeout_ms} ms is out of range: it may be 100ms to 1h"));
+    }
+    Ok(())
+}
+
+/// Refuses to send credentials in the clear. Stored destinations are exempt, so that they keep working.
+fn check_encryption(Destination { url, headers, masking, oauth, .. }: &Destination) -> Result<(), String> {
+    let is_exposed =
+        |url: &str| Url::parse(url).is_ok_and(|it| it.scheme() == "http") && !http_client::is_local(url);
+    let is_credential = |header: &Header| CREDENTIAL_HEADERS.contains(&&*header.name.to_ascii_lowercase());
+    // Without a list, the URL's parts count only because the URL comes from a variable.
+    let has_secret = masking.as_ref().is_some_and(|masking| {
+        masking.parts.iter().any(|part| masking.is_stated || !part.starts_with(['/', '?']))
+    });
+
+    let has_credentials = has_secret || oauth.is_some() || headers.iter().any(is_credential);
+    if has_credentials && is_exposed(url) || oauth.as_ref().is_some_and(|it| is_exposed(&it.token_url)) {
+        return Err("anybody on the way to another computer could read the destination's credentials: use \
+            https://, or a proxy on the node's own computer"
+            .into());
     }
     Ok(())
 }
