@@ -4,7 +4,7 @@ use prost::Message;
 
 use super::record::RefusalCode;
 use super::store::{ChangeError, Store, refuse};
-use super::{issuers, keys};
+use super::{issuers, keys, new_grants};
 use crate::access::{
     Change, Enable, GrantChange, Membership, RECORDS_MAX, ROOT, RoleRecord, RulesChange, SECRET_BYTES,
     Settings, USER_ROLES_MAX, UserLimits, UserRecord, check_name,
@@ -244,6 +244,7 @@ impl Rules<'_, '_> {
             let checked = if self.has_end_users { grant.check() } else { grant.check_without_calls() };
             checked.or_else(|why| refuse(RefusalCode::Malformed, why))?;
             if !role.grants.contains(&grant) {
+                new_grants::note_grant(self.store, &role.name, &grant)?;
                 role.grants.push(grant);
             }
         }

@@ -11,9 +11,10 @@ use super::access::row;
 use super::keys;
 use super::record::{MachineRecord, RefusalCode};
 use super::store::{ChangeError, Store, refuse};
-use crate::access::v1::ReservedFunctions;
+use crate::access::v1::{EnvironmentHost, ReservedFunctions};
 use crate::access::{Binding, BindingAction, Settings};
 use crate::id::ClusterVersion;
+use crate::machine::environment;
 use crate::machine::outcome::Context;
 
 const BINDINGS_MAX: usize = 1_000;
@@ -23,8 +24,11 @@ const MACHINE_FUNCTIONS_MAX: usize = 1_000;
 
 /// Decodes a command, unless the cluster's version is too low.
 pub(super) fn read(store: &Store, bytes: &[u8]) -> Result<Option<BindingAction>, ChangeError> {
-    let is_known = store.version()? >= ClusterVersion::BINDINGS;
-    Ok(BindingAction::of_command(bytes).filter(|_| is_known))
+    let version = store.version()?;
+    Ok(BindingAction::of_command(bytes).filter(|action| match action {
+        BindingAction::Assign(_) => version >= ClusterVersion::SAFE_DEFAULTS,
+        _ => version >= ClusterVersion::BINDINGS,
+    }))
 }
 
 pub(super) fn change(
@@ -36,8 +40,14 @@ pub(super) fn change(
         BindingAction::Set(binding) => set(store, context, binding)?,
         BindingAction::Remove(binding) => match store.record::<Binding>(&key_of(&binding))? {
             Some(present) if present.revision != binding.revision => return conflict(&binding),
-            _ => store.call_state.delete(key_of(&binding))?,
+            present => {
+                assign_hosts(store, &present.unwrap_or_default())?;
+                store.call_state.delete(key_of(&binding))?;
+            }
         },
+        BindingAction::Assign(it) => {
+            store.call_state.set(row(keys::ENVIRONMENT_HOSTS, &it.host), it.encode_to_vec())?
+        }
         BindingAction::Reserve(it) => change_reserved(store, &it.machine, |all| all.extend(it.functions))?,
         BindingAction::Release(ReservedFunctions { machine, functions }) => {
             if let Some(binding) = bindings_of(store, &machine)?
@@ -65,6 +75,9 @@ fn set(store: &mut Store, context: Context, mut binding: Binding) -> Result<(), 
         return if binding == present { Ok(()) } else { conflict(&binding) };
     }
     binding.revision = context.index;
+    // The present binding may be older than these records.
+    assign_hosts(store, &present)?;
+    assign_hosts(store, &binding)?;
     store.call_state.set(key_of(&binding), binding.encode_to_vec())?;
     let all = store.all::<Binding>(keys::BINDINGS)?;
     if let Some(other) = all.iter().find(|it| it.competes_with(&binding)) {
@@ -82,6 +95,19 @@ fn set(store: &mut Store, context: Context, mut binding: Binding) -> Result<(), 
         Some(function) => change_reserved(store, &binding.machine, |all| all.push(function.into())),
         None => Ok(()),
     }
+}
+
+/// Records the environment of a binding's hosts. They keep it until a binding of another one lists them.
+fn assign_hosts(store: &mut Store, binding: &Binding) -> Result<(), ChangeError> {
+    if store.version()? < ClusterVersion::SAFE_DEFAULTS {
+        return Ok(());
+    }
+    for host in binding.hosts() {
+        let record = environment::of(&binding.name)
+            .map(|environment| EnvironmentHost { host: host.clone(), environment: environment.into() });
+        store.put_unless_empty(row(keys::ENVIRONMENT_HOSTS, host), &record.unwrap_or_default())?;
+    }
+    Ok(())
 }
 
 /// Checks the number and the size of all bindings. The error is replicated, so its wording must stay.

@@ -11,7 +11,7 @@ use super::destinations::Destination;
 use super::keys;
 use super::record::{MachineRecord, ModuleRecord, NodeRecord, ReplicaRecord, digest_of};
 use super::succession::Succession;
-use crate::access::v1::{ReservedFunctions, UserBan};
+use crate::access::v1::{EnvironmentHost, ReservedFunctions, UserBan};
 use crate::access::{AnonymousAccess, ApplicationRecord, Binding, EnvironmentRole, Issuer, Rules, Settings};
 use crate::error::Fault;
 use crate::id::{ClusterVersion, Digest, GroupId, NodeId};
@@ -50,6 +50,8 @@ pub struct Catalog {
     pub(crate) applications: Arc<BTreeMap<String, ApplicationRecord>>,
     /// Hooks, schedules and sites, by their kind and name, as in `hook payments`.
     pub(crate) bindings: Arc<BTreeMap<String, Arc<Binding>>>,
+    /// By the host.
+    pub(crate) environment_hosts: Arc<BTreeMap<String, EnvironmentHost>>,
     /// By the machine's name.
     pub(crate) reserved_functions: Arc<BTreeMap<String, ReservedFunctions>>,
     /// The destinations of webhooks, by name.
@@ -114,11 +116,9 @@ impl Catalog {
             (keys::ROLES, _) => {
                 set(&mut Arc::make_mut(&mut self.rules).roles, text()?, decode(key, value)?.map(Arc::new))
             }
-            (keys::DESTINATIONS, Some(value)) => {
-                let destination = Destination::decode(value).map_err(|_| damaged())?;
-                self.destinations.insert(destination.name.as_str().into(), Arc::new(destination));
+            (keys::DESTINATIONS, _) => {
+                set(&mut self.destinations, text()?.into(), decode(key, value)?.map(Arc::new))
             }
-            (keys::DESTINATIONS, None) => drop(self.destinations.remove(&*String::from_utf8_lossy(name))),
             (keys::REMOVED_NODES, Some(_)) => drop(self.removed.insert(NodeId(id()?))),
             (keys::NODE_PLACEMENTS, _) => set(&mut self.node_placements, NodeId(id()?), decode(key, value)?),
             (keys::MACHINE_PLACEMENTS, _) => set(&mut self.placements, GroupId(id()?), decode(key, value)?),
@@ -131,6 +131,9 @@ impl Catalog {
             }
             (keys::BINDINGS, _) => {
                 set(Arc::make_mut(&mut self.bindings), text()?, decode(key, value)?.map(Arc::new))
+            }
+            (keys::ENVIRONMENT_HOSTS, _) => {
+                set(Arc::make_mut(&mut self.environment_hosts), text()?, decode(key, value)?)
             }
             (keys::RESERVED_FUNCTIONS, _) => {
                 set(Arc::make_mut(&mut self.reserved_functions), text()?, decode(key, value)?)
@@ -195,6 +198,7 @@ impl Catalog {
             environment_roles: present.environment_roles.clone(),
             applications: present.applications.clone(),
             bindings: present.bindings.clone(),
+            environment_hosts: present.environment_hosts.clone(),
             reserved_functions: present.reserved_functions.clone(),
             destinations: present.destinations.clone(),
             balance: present.balance,

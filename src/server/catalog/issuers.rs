@@ -84,6 +84,15 @@ impl IssuerChange {
 
     pub(super) fn apply(self, store: &mut Store) -> Result<Bytes, ChangeError> {
         match self {
+            IssuerChange::SetKeys(_) | IssuerChange::Remove(_) | IssuerChange::SetRemoved(_) => {
+                self.write(store)
+            }
+            _ => super::new_grants::noting_opened_roles(store, |store| self.write(store)),
+        }
+    }
+
+    fn write(self, store: &mut Store) -> Result<Bytes, ChangeError> {
+        match self {
             IssuerChange::Add(Issuer { name, .. }) if find(store, &name)?.is_some() => {
                 let message =
                     format!("there is an issuer {name:?} already: `statehouse issuer set` changes it");
@@ -250,6 +259,13 @@ pub(super) fn check_holders(store: &Store, role: &RoleRecord) -> Result<(), Chan
     let issuers: Vec<Issuer> = store.all(keys::ISSUERS)?;
     let holder = issuers.iter().find(|issuer| issuer.gives(&role.name));
     holder.map_or(Ok(()), |issuer| check_issuer_role(role, &issuer.name))
+}
+
+/// Whether end users or anonymous callers can have a role.
+pub(super) fn is_held_by_strangers(store: &Store, role: &str) -> Result<bool, ChangeError> {
+    Ok(anonymous_with(store, role)?.is_some()
+        || !environments_with(store, role)?.is_empty()
+        || store.all::<Issuer>(keys::ISSUERS)?.iter().any(|issuer| issuer.gives(role)))
 }
 
 /// Takes a role from all strangers, so that they do not get a later role of the same name.

@@ -7,7 +7,7 @@ use prost::Message;
 use super::placement::Load;
 use super::record::{MachineRecord, MachineUpgraded, RefusalCode, ReplicaRecord};
 use super::store::{ChangeError, Store, refuse};
-use super::{RemoveModule, check_full_name, check_name, check_replicas, keys, modules};
+use super::{RemoveModule, check_full_name, check_name, check_replicas, keys, modules, new_grants};
 use crate::error::Fault;
 use crate::id::ClusterVersion;
 use crate::machine::outcome::Context;
@@ -134,6 +134,9 @@ pub(super) fn upgraded(store: &mut Store, upgraded: &MachineUpgraded) -> Result<
         return Ok(());
     }
     if let Some(mut record) = store.machine_of(upgraded.group)? {
+        if record.module != upgraded.module {
+            new_grants::note_switch(store, &record)?;
+        }
         record.module.clone_from(&upgraded.module);
         store.put_machine(&record)?;
     }

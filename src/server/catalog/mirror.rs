@@ -19,7 +19,7 @@ use crate::id::ClusterVersion;
 use crate::machine::view::Direction;
 
 /// The first bytes of the keys of all rows that are replaced.
-const PREFIXES: [u8; 12] = [
+const PREFIXES: [u8; 13] = [
     keys::USERS,
     keys::ROLES,
     keys::BANS,
@@ -30,6 +30,7 @@ const PREFIXES: [u8; 12] = [
     keys::ENVIRONMENT_ROLES,
     keys::APPLICATIONS,
     keys::BINDINGS,
+    keys::ENVIRONMENT_HOSTS,
     keys::RESERVED_FUNCTIONS,
     keys::DESTINATIONS,
 ];
@@ -151,6 +152,7 @@ fn row_of(record: Bytes) -> Result<(Vec<u8>, Vec<u8>), ChangeError> {
         (_, Some(BindingAction::Reserve(it))) => {
             named(keys::RESERVED_FUNCTIONS, &it.machine, it.encode_to_vec())
         }
+        (_, Some(BindingAction::Assign(it))) => named(keys::ENVIRONMENT_HOSTS, &it.host, it.encode_to_vec()),
         (None, None) => {
             let role: RoleRecord = decode(record)?;
             if role.name.is_empty() {

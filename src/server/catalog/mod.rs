@@ -11,6 +11,7 @@
 //! - `guest`: executes the commands; `nodes`, `machines`, `modules`, `access`, `issuers`, `destinations`,
 //!   `applications`, `bindings`, `balance`, `bans`: the changes to each
 //! - `placement`: chooses nodes for replicas; `mirror`: gives a standby the rules of a backup
+//! - `new_grants`: the grants that a rollback revokes
 //! - `succession`: the history that the cluster continues, and its fence
 //! - `cache`: the in-memory copy of the catalog on each node; `copies`: makes the next one
 //! - `wanted`: the membership that each group is to have
@@ -29,6 +30,7 @@ mod keys;
 mod machines;
 mod mirror;
 mod modules;
+mod new_grants;
 mod nodes;
 mod placement;
 mod record;
@@ -56,6 +58,7 @@ pub(crate) use self::issuers::{IssuerChange, KeyChange};
 pub(crate) use self::machines::{STEP_MACHINES_MAX, created_machines};
 pub(crate) use self::mirror::Mirror;
 pub(crate) use self::modules::{RemovalStep, RemoveModule};
+pub(crate) use self::new_grants::RevokeNewGrants;
 pub use self::nodes::{VOTERS_MAX, removed};
 pub use self::record::{
     Change, MachineRecord, MachineUpgraded, ModuleRecord, NodeRecord, RefusalCode, ReplicaGone,

@@ -58,6 +58,7 @@ impl Store<'_> {
     pub(super) fn delete_machine(&mut self, record: &MachineRecord) -> Result<(), ChangeError> {
         self.count_replicas(Some(record), None)?;
         super::bindings::forget_machine(self, record)?;
+        super::new_grants::forget_machine(self, record.group)?;
         self.change_placement(record.group, |placement| *placement = MachinePlacement::default())?;
         self.call_state.delete(keys::key(keys::NAMES, &record.group.to_be_bytes()))?;
         Ok(self.call_state.delete(keys::key(keys::MACHINES, record.name.as_bytes()))?)
@@ -221,9 +222,18 @@ impl Store<'_> {
 
     /// All records of a kind.
     pub(super) fn all<R: Message + Default>(&self, prefix: u8) -> Result<Vec<R>, ChangeError> {
-        let (mut records, mut start) = (Vec::new(), vec![prefix]);
+        self.all_in(vec![prefix], &[prefix + 1])
+    }
+
+    /// The records from the key `start` up to, but not including, `end`.
+    pub(super) fn all_in<R: Message + Default>(
+        &self,
+        mut start: Vec<u8>,
+        end: &[u8],
+    ) -> Result<Vec<R>, ChangeError> {
+        let mut records = Vec::new();
         loop {
-            let pairs = self.call_state.scan(&start, Some(&[prefix + 1]), 0, Direction::Forward)?;
+            let pairs = self.call_state.scan(&start, Some(end), 0, Direction::Forward)?;
             let is_full =
                 pairs.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() >= SCAN_BYTES;
             let next = pairs.last().filter(|_| is_full).map(|(last, _)| [last.as_slice(), &[0]].concat());

@@ -32,21 +32,24 @@ pub(super) enum CommandKind {
     Mirror,
     /// A change of the [`Succession`](super::Succession).
     Succession,
+    /// [`RevokeNewGrants`](super::RevokeNewGrants).
+    NewGrants,
 }
 
 /// The tags of each kind. The order is a replicated rule: if a command has fields of several kinds, the first
 /// kind that can read it counts.
-const TAGS: [(CommandKind, &[u32]); 10] = [
+const TAGS: [(CommandKind, &[u32]); 11] = [
     (CommandKind::Change, &[1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13]),
     (CommandKind::RemoveModule, &[100, 110, 111]),
     (CommandKind::Destination, &[101, 102]),
     (CommandKind::Ban, &[170, 171]),
     (CommandKind::Balance, &[120, 121, 122, 123, 124, 125, 126, 127, 128]),
-    (CommandKind::Binding, &[180, 181, 182, 183]),
+    (CommandKind::Binding, &[180, 181, 182, 183, 184]),
     (CommandKind::Issuer, &[140, 141, 142, 143, 144, 145, 149]),
     (CommandKind::Application, &[160]),
     (CommandKind::Mirror, &[190]),
     (CommandKind::Succession, &[200]),
+    (CommandKind::NewGrants, &[210]),
 ];
 
 /// The kinds of which a command has fields, in the order of [`TAGS`]. Empty if the bytes are no message.
@@ -76,7 +79,8 @@ mod tests {
     use crate::access::{ApplicationChange, BindingAction};
     use crate::catalog::record::Command;
     use crate::catalog::{
-        BalanceChange, BanChange, DestinationChange, IssuerChange, Mirror, RemoveModule, succession,
+        BalanceChange, BanChange, DestinationChange, IssuerChange, Mirror, RemoveModule, RevokeNewGrants,
+        succession,
     };
 
     /// The highest tag whose key has two bytes.
@@ -99,6 +103,7 @@ mod tests {
             CommandKind::Issuer => IssuerChange::of_command(command).is_some(),
             CommandKind::Application => ApplicationChange::of_command(command).is_some(),
             CommandKind::Mirror => Mirror::of_command(command).is_some(),
+            CommandKind::NewGrants => RevokeNewGrants::of_command(command).is_some(),
             CommandKind::Succession => succession::of_command(command).is_some(),
         }
     }

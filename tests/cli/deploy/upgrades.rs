@@ -76,6 +76,46 @@ fn a_version_that_its_guard_has_undone_is_deployed_again_only_on_request() {
 }
 
 #[test]
+fn a_guard_takes_back_the_grants_that_came_with_the_module() {
+    let (node, checkout) = (Node::temporary(&[]), Checkout::new());
+    let grants = || run(&node, "role list --json").json().to_string();
+    checkout.deploy(&node, "").ok();
+    let before = grants();
+    checkout.save("shop/machine.bin", Variant::RareCrash);
+    checkout.edit("\"email\"]", "\"email\", \"deposit\"]");
+    checkout.deploy(&node, "").ok();
+    assert_has(&grants(), &["deposit"]);
+    run(&node, "call shop open ann a").ok();
+    run(&node, "call shop close ann").failed(1, &["not implemented"]);
+    SOON.until("the guard returns", || run(&node, "machine history shop").ok().contains("rollback by guard"));
+    assert_eq!(grants(), before);
+
+    checkout.deploy(&node, "--redeploy").ok();
+    assert_has(&grants(), &["deposit"]);
+
+    // The replay of the log passes the fired guard again.
+    let node = node.kill_and_restart(&[]);
+    run(&node, "call shop open bob b").ok();
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    assert_has(run(&node, "role list").ok(), &["deposit"]);
+    run(&node, "machine rollback shop").ok();
+    assert_eq!(run(&node, "role list --json").json().to_string(), before);
+}
+
+#[test]
+fn a_rollback_closes_a_role_that_was_opened_to_strangers_with_the_module() {
+    let (node, checkout) = (Node::temporary(&[]), Checkout::new());
+    checkout.edit("anonymous = true", "# closed");
+    checkout.deploy(&node, "").ok();
+    checkout.save("shop/machine.bin", Variant::Good);
+    checkout.edit("# closed", "anonymous = true");
+    checkout.deploy(&node, "").ok();
+    run(&node, "machine rollback shop").ok();
+    let roles = run(&node, "role list --json").json().to_string();
+    assert!(roles.contains("email") && !roles.contains("balance"), "{roles}");
+}
+
+#[test]
 fn a_return_to_an_older_version_is_pointed_out() {
     let (node, checkout) = (Node::temporary(&[]), Checkout::new());
     for (variant, goes_back) in [(Variant::First, false), (Variant::Rounding, false), (Variant::First, true)]

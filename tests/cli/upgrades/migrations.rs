@@ -81,7 +81,7 @@ fn a_rehearsal_ignores_the_steps_of_the_last_migration_and_keeps_the_ids_of_late
     for line in &lines {
         assert_has(run(&node, line).text(), &["Inconclusive: no command"]);
     }
-    run(&node, "apply m later").ok();
+    run(&node, "apply m later --idempotency-key k").ok();
     for line in &lines {
         assert_has(run(&node, line).ok(), &["Inputs: 1 compared", "No problems"]);
     }

@@ -139,7 +139,7 @@ fn a_replay_needs_rights_is_audited_and_comes_from_a_replica_that_has_it() {
     let lines = Vec::from_iter(lines.map(|line| serde_json::from_str::<Value>(line).expect("JSON")));
     assert_eq!(lines.len(), 1, "{text}");
     assert_eq!([&lines[0]["user"], &lines[0]["machine"]], ["ann", "notes"]);
-    assert!(lines[0]["details"].as_str().expect("text").contains("2 inputs"), "{text}");
+    assert!(lines[0]["details"].as_str().expect("text").contains("3 inputs"), "{text}");
 }
 
 #[test]

@@ -15,7 +15,7 @@ pub fn deploy(node: &Node, module: &str, options: &[&str]) -> Done {
 fn import(node: &Node, codes: impl Iterator<Item = (u32, String)>) {
     let lines = codes.map(|(key, code)| format!("{key},t,s,{code},1,2027-01-01T00:00:00Z\n"));
     let text = format!("key,title,seller,code,price,ends\n{}", String::from_iter(lines));
-    run_with(&mut node.command(["table", "import", "m", "lots"]), text.as_bytes()).ok();
+    run_with(&mut node.command(["table", "import", "m", "lots", "--update"]), text.as_bytes()).ok();
 }
 
 #[test]

@@ -63,7 +63,7 @@ pub enum Switch {
     Upgrade = 0,
     /// Values that only the previous module knows may return.
     Rollback = 1,
-    /// Also hides the fields and tables that the upgrade has added, or most upgrades could have no guard.
+    /// A rollback that no operator has asked for. It has the same hazards.
     Guard = 2,
 }
 
@@ -82,8 +82,7 @@ impl SchemaChange {
         let mut hazards = declarations::hazards(present, next, switch);
         hazards.retain(|hazard| match switch {
             Switch::Upgrade => true,
-            Switch::Rollback => hazard.effect != Effect::Stale,
-            Switch::Guard => hazard.effect == Effect::Unreadable,
+            Switch::Rollback | Switch::Guard => hazard.effect != Effect::Stale,
         });
         SchemaChange { present: present.clone(), next: next.clone(), switch, names_rows: false, hazards }
     }
@@ -152,20 +151,16 @@ impl SchemaChange {
         patterns
     }
 
-    /// The cases in which a guard would not undo this upgrade, or would hide data.
+    /// The cases in which a guard would not undo this upgrade.
     pub fn guard_limits(&self) -> Vec<String> {
         let back = SchemaChange::new(&self.next, &self.present, Switch::Rollback);
         let mut lines = Vec::new();
         if self.is_first_description() {
             lines.push("it checks only versions and renames: the previous module has no description".into());
         }
-        for (effect, rule) in [
-            (Effect::Unreadable, "it does not return while there is such data"),
-            (Effect::Hidden, "its return hides such data"),
-        ] {
-            let texts = back.texts(|hazard| hazard.evidence == Evidence::Written && hazard.effect == effect);
-            lines.extend(texts.iter().map(|text| format!("{rule}: {text}")));
-        }
+        let losses = back.imminent_losses();
+        lines
+            .extend(losses.iter().map(|text| format!("it does not return while there is such data: {text}")));
         lines.truncate(LOSSES_MAX);
         lines
     }

@@ -117,16 +117,14 @@ fn timers_and_replies_need_their_tasks_and_commands() {
 }
 
 #[test]
-fn a_guard_may_hide_an_added_field_and_the_next_upgrade_may_bring_it_back() {
+fn no_rollback_hides_an_added_field_and_the_next_upgrade_may_bring_it_back() {
     let with = |ty: &str| {
         schema(&TABLE.replace("'f32'}", &format!("'f32'}},{{'name':'y','type':{{'option':{ty}}}}}")))
     };
     let (first, second, view) = (schema(TABLE), with("'u8'"), view_of(["v2:{'x':1,'y':2}"]));
-    assert_names(
-        &losses(&second, &first, Switch::Rollback, &view),
-        "y: the previous module lacks this field",
-    );
-    assert_names(&losses(&second, &first, Switch::Guard, &view), "");
+    for switch in [Switch::Rollback, Switch::Guard] {
+        assert_names(&losses(&second, &first, switch, &view), "y: the previous module lacks this field");
+    }
     assert_names(&losses(&first, &second, Switch::Upgrade, &view), "an earlier module left under `y`");
     for (next, count) in [(with("'u16'"), 0), (with("'bool'"), 1)] {
         let mut change = SchemaChange::new(&first, &next, Switch::Upgrade);

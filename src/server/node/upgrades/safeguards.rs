@@ -15,11 +15,13 @@ use crate::error::Error;
 use crate::id::{ClusterVersion, Digest, GroupId};
 use crate::machine::outcome::Outcome;
 use crate::machine::versions::{History, Rollback, Safeguards, VersionAct, progress_row};
+use crate::messages::Consistency;
 use crate::node::background;
 use crate::node::base::Base;
 use crate::node::local_catalog::LocalCatalog;
 use crate::node::machines::Machines;
 use crate::node::modules::{Modules, Quorum};
+use crate::node::replica::Replica;
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::machine::Machine;
 use crate::node::replica::registry::Registry;
@@ -178,6 +180,7 @@ impl SafeguardTasks {
         self.modules.wait_replicas_compiled(module, &machine.record, Quorum::Majority).await?;
         let replica = &machine.serving()?.replica;
         let present = replica.read_state().applied.module;
+        self.versions.check_kv_format(present, module)?;
         let check = self.versions.data_check(machine, present, module, Switch::Guard).await?;
         if !check.change.is_described() {
             self.check_readable(machine.clone(), module).await?;
@@ -187,10 +190,16 @@ impl SafeguardTasks {
             let build = self.versions.build_indexes(&check, false, false).await?;
             let operation =
                 VersionAct::Rollback(Rollback { module: module.0.to_vec(), tripwire, build, ..rollback });
+            if !self.is_still_due(replica, rollback.last_index).await? {
+                return Ok(());
+            }
+            self.versions.revoke_new_grants(machine, module).await?;
             let applied = self.router.propose_here(group, &operation.into()).await?.applied;
             if let Outcome::Ok(_) = applied.outcome {
                 tracing::warn!(machine = name, %module, index = %applied.index, "the guard has returned to \
                     the previous module, because the new one crashed");
+                // The deployment that brought the faulty module may have been adding its grants meanwhile.
+                self.versions.revoke_new_grants(machine, module).await?;
                 return self.machines.note_upgraded(Requester::NONE, group, module).await;
             }
             if (tripwire, build) == (0, 0)
@@ -203,6 +212,17 @@ impl SafeguardTasks {
             }
         }
         Err(check.outdated())
+    }
+
+    /// Whether the guard of the upgrade at `last_index` wants a rollback in the machine's present state. A
+    /// leader that replays its log also passes the guards of the past, which must revoke no grant.
+    async fn is_still_due(&self, replica: &Arc<Replica>, last_index: u64) -> Result<bool, Error> {
+        self.router.wait_consistent(replica, Consistency::Linearizable).await?;
+        let state = replica.read_state();
+        let safeguards = Safeguards::read(&*state.view)?;
+        let may_retry = safeguards.may_guard_retry(replica.time_ms(&state, &self.context.clock));
+        Ok(History::read(&*state.view)?.last_index() == last_index
+            && (safeguards.has_guard_fired() || may_retry))
     }
 
     /// Fails if a module without a description cannot read the machine's rows.

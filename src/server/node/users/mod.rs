@@ -23,9 +23,9 @@ use super::report::Reports;
 use super::requester::Requester;
 use super::router::Router;
 use crate::access::{self, RulesChange};
-use crate::catalog::Change;
+use crate::catalog::{Change, MachineRecord, RevokeNewGrants};
 use crate::error::Error;
-use crate::id::ClusterVersion;
+use crate::id::{ClusterVersion, Digest};
 
 /// How long a login waits for the leader to confirm the rules. Operators also log in to repair a cluster that
 /// has no leader.
@@ -65,6 +65,24 @@ impl Users {
     pub async fn confirm_rules(&self) -> bool {
         let Ok(_inside) = self.lifecycle.enter() else { return false };
         matches!(tokio::time::timeout(CONFIRM_TIMEOUT, self.router.confirm_catalog()).await, Ok(Ok(())))
+    }
+
+    /// Revokes the grants that a machine has gained since it last ran `module`, and waits until the other
+    /// nodes apply that.
+    pub async fn revoke_new_grants(&self, machine: &MachineRecord, module: Digest) -> Result<(), Error> {
+        if self.catalog.load().version() < ClusterVersion::SAFE_DEFAULTS {
+            return Ok(());
+        }
+
+        let command = RevokeNewGrants { group: machine.group, module: module.0.to_vec() }.command();
+        let (roles, index) = self.router.command_catalog(Requester::NONE, command).await?;
+        if !roles.is_empty() {
+            let roles = String::from_utf8_lossy(&roles);
+            tracing::warn!(machine = machine.name, %roles, "a rollback revokes the grants that followed the \
+                upgrade");
+            self.reports.wait_catalog_applied(index).await?;
+        }
+        Ok(())
     }
 
     /// Changes users or roles, and waits until the other nodes apply the change.

@@ -45,6 +45,7 @@ use crate::node::replica::registry::Registry;
 use crate::node::requester::Requester;
 use crate::node::router::Router;
 use crate::node::rpc::{EffectsOf, RpcMethod, VersionsAnswer, VersionsQuery};
+use crate::node::users::Users;
 use crate::tables::compare::Switch;
 use crate::thread_safe::thread_safe;
 
@@ -63,12 +64,19 @@ pub(in crate::node) struct Versions {
     router: Arc<Router>,
     modules: Arc<Modules>,
     machines: Arc<Machines>,
+    users: Arc<Users>,
 }
 
-thread_safe!(Versions: config, context, registry, catalog, lifecycle, router, modules, machines);
+thread_safe!(Versions: config, context, registry, catalog, lifecycle, router, modules, machines, users);
 
 impl Versions {
-    pub fn new(base: &Base, router: &Arc<Router>, modules: &Arc<Modules>, machines: &Arc<Machines>) -> Self {
+    pub fn new(
+        base: &Base,
+        router: &Arc<Router>,
+        modules: &Arc<Modules>,
+        machines: &Arc<Machines>,
+        users: &Arc<Users>,
+    ) -> Self {
         Versions {
             config: base.config.clone(),
             context: base.context.clone(),
@@ -78,6 +86,7 @@ impl Versions {
             router: router.clone(),
             modules: modules.clone(),
             machines: machines.clone(),
+            users: users.clone(),
         }
     }
 
@@ -182,6 +191,9 @@ impl Versions {
         // The machine keeps serving meanwhile. A replica that compiled at the rollback's index would not.
         self.modules.wait_replicas_compiled(module, &found.record, Quorum::Reachable).await?;
         let present = Some(digest(&seen.status.module)?);
+        if !with_state {
+            self.check_kv_format(present, module)?;
+        }
         let check = self.data_check(&found, present, module, Switch::Rollback).await?;
         if !with_state && !accepts_data_loss && !check.change.is_described() {
             self.read(&found, VersionsQuery { checks_rows: true, ..VersionsQuery::default() }).await?;
@@ -226,6 +238,26 @@ impl Versions {
         Err(check.outdated())
     }
 
+    /// Fails if `module` is an earlier `builtin:kv`, which would misread the rows of the present one.
+    pub(super) fn check_kv_format(&self, present: Option<Digest>, module: Digest) -> Result<(), Error> {
+        if present.is_some_and(builtin::is_newest_kv)
+            && !builtin::is_newest_kv(module)
+            && builtin::is_kv(&self.catalog.load(), module)
+        {
+            return Err(Error::Invalid(
+                "the builtin:kv of an earlier release cannot read the rows of this one: only `machine \
+                 rollback --state` returns to it"
+                    .into(),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Precedes every return to `module`, whose code may lack the checks on which later grants rely.
+    pub(super) async fn revoke_new_grants(&self, machine: &Machine, module: Digest) -> Result<(), Error> {
+        self.users.revoke_new_grants(&machine.record, module).await
+    }
+
     /// Returns `None` if the rollback no longer fits the machine.
     async fn propose(
         &self,
@@ -237,6 +269,7 @@ impl Versions {
         let (name, group) = (&machine.record.name, machine.record.group());
         let with_state = rollback.with_state;
         let operation = VersionAct::Rollback(rollback).into();
+        self.revoke_new_grants(machine, module).await?;
         let proposed = self.router.propose_explained(requester, group, operation).await?;
         match proposed.applied.outcome {
             Outcome::Ok(answer) => {
@@ -248,7 +281,8 @@ impl Versions {
             }
             Outcome::Host(HostCode::Invalid) => Ok(None),
             Outcome::Host(code) => Err(Error::Guest(format!(
-                "the machine {name:?} keeps its present module and state, because the rollback {}",
+                "the machine {name:?} keeps its present module and state, because the rollback {}. Grants \
+                 that followed its upgrade are revoked even so, until the next `deploy`",
                 ended(code, proposed.reason)
             ))),
             outcome => Err(Error::FailedPrecondition(format!("the rollback ended as {outcome:?}"))),
