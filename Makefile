@@ -94,7 +94,7 @@ build-tests: prepare
 
 PROJECT_SUITES := $(addprefix test-projects-,rust go python js ts c zig)
 SUITES := check-libraries lint doc manual check-macos test $(PROJECT_SUITES) $(RELEASES:%=test-upgrade-%) $(addprefix test-,auction \
-	system typed sqlite rust go python javascript other-guests programs compilers packages s3 standby succession way-back disks console deploy libraries bindings peers \
+	system typed sqlite rust go python javascript other-guests programs compilers packages s3 standby succession erasure way-back disks console deploy libraries bindings peers \
 	closed applications guides capacity plateau java public web simulation clients kubernetes races interpreter crate install package)
 
 .PHONY: test-all
@@ -264,6 +264,10 @@ test-s3: prepare ## back up to a real S3 server (MinIO), and restore from it
 .PHONY: test-standby
 test-standby: prepare ## measure the lag of a standby under load, and promote one that cannot open a machine
 	$(CARGO_TEST) --test cli -- --ignored --nocapture --test-threads 1 operations::standby
+
+.PHONY: test-erasure
+test-erasure: prepare ## wait until the arguments of an erased user have left the log (21 minutes, mostly idle)
+	$(CARGO_TEST) --test cli -- --ignored users::bans::the_arguments
 
 .PHONY: test-succession
 test-succession: prepare ## hand one history on by promotions, recoveries and restores (SUCCESSION_SEED, SUCCESSION_ROUNDS=3)

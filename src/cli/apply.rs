@@ -2,12 +2,16 @@
 
 use std::ffi::OsString;
 
+use bytes::Bytes;
 use clap::Args;
 
 use super::{Global, output, payload, typed};
+use crate::client::{Client, SessionOptions};
+use crate::error::Error;
 use crate::machine::batch::SequenceInfo;
+use crate::messages::Applied;
 
-/// Send a command to a machine
+/// Send a command to a machine, exactly once
 #[derive(Debug, Args)]
 #[command(
     after_help = format!("{}\n\nThe guest's answer goes to standard output. {} Exits with 1 \
@@ -50,9 +54,11 @@ impl Apply {
         let client = global.client()?;
         let numbered = |(session, number)| SequenceInfo { session, number, acknowledged: self.acknowledged };
         let numbered = self.session.zip(self.number).map(numbered);
-        let (applied, reason) = match &self.idempotency_key {
-            Some(key) => client.apply_idempotent_explained(&self.machine, command, key).await?,
-            None => client.apply_explained(&self.machine, command, numbered).await?,
+        let (applied, reason) = match numbered {
+            Some(_) => client.apply_explained(&self.machine, command, numbered).await?,
+            None => {
+                apply_once(global, &client, &self.machine, command, self.idempotency_key.as_deref()).await?
+            }
         };
         if !global.json {
             typed::suggest_call(&client, &self.machine, &applied.outcome).await;
@@ -60,4 +66,24 @@ impl Apply {
         let at = (applied.index, applied.revision);
         output::explained_outcome(&applied.outcome, reason.as_deref(), at, global.json, self.hex)
     }
+}
+
+/// Applies a command exactly once, also if an answer is lost. Also returns why the host ended it, if it did.
+pub(super) async fn apply_once(
+    global: &Global,
+    client: &Client,
+    machine: &str,
+    command: Bytes,
+    idempotency_key: Option<&str>,
+) -> Result<(Applied, Option<String>), Error> {
+    if let Some(key) = idempotency_key {
+        return client.apply_idempotent_explained(machine, command, key).await;
+    }
+    let session = client.auto_session(machine, SessionOptions::default().with_patience(global.timeout));
+    let applied = session.apply_explained(command).await;
+    // Closing also keeps a command whose time ran out from being applied later.
+    if let Err(why) = session.close().await {
+        tracing::debug!(%why, "cannot close the session; it will expire");
+    }
+    applied
 }

@@ -10,7 +10,7 @@ use clap::Args;
 
 use super::query::Freshness;
 use super::{AlreadyPrinted, Global, Usage, dev, duration, output, payload, typed};
-use crate::client::{Client, SessionOptions};
+use crate::client::Client;
 use crate::error::Error;
 use crate::interface::{Function, FunctionKind, Type};
 use crate::machine::outcome::Outcome;
@@ -111,9 +111,6 @@ impl CallCommand {
             None => function.encode_command_line(&self.all_words(function)?),
         };
         let request = request.map_err(|why| self.mismatch(typed::with_signature(&why, function)))?;
-        for warning in self.words.iter().filter_map(|word| function.warning_about(word)) {
-            output::notice(format_args!("warning: {warning}"));
-        }
         let (applied, reason) = match kind {
             FunctionKind::Command if self.watch => {
                 bail!(Usage(format!("`{}` is a command: only a query takes --watch", function.name)));
@@ -127,7 +124,10 @@ impl CallCommand {
             FunctionKind::Command if consistency != Consistency::Linearizable => {
                 bail!(Usage(format!("`{}` is a command: leave out --consistency", function.name)));
             }
-            FunctionKind::Command => self.apply(global, &client, request).await?,
+            FunctionKind::Command => {
+                let key = self.idempotency_key.as_deref();
+                super::apply::apply_once(global, &client, &self.machine, request.into(), key).await?
+            }
             FunctionKind::Query if self.idempotency_key.is_some() => {
                 bail!(Usage(format!("`{}` is a query: leave out --idempotency-key", function.name)));
             }
@@ -238,25 +238,5 @@ impl CallCommand {
             "{why}\nNothing was sent. If the interface has changed, an earlier call with the key {key:?} may \
              have been applied: keep the key"
         ))
-    }
-
-    /// Applies a command exactly once. Also returns why the host ended it, if it did.
-    async fn apply(
-        &self,
-        global: &Global,
-        client: &Client,
-        command: Vec<u8>,
-    ) -> anyhow::Result<(Applied, Option<String>)> {
-        if let Some(key) = &self.idempotency_key {
-            return Ok(client.apply_idempotent_explained(&self.machine, command.into(), key).await?);
-        }
-        let options = SessionOptions::default().with_patience(global.timeout);
-        let session = client.auto_session(&self.machine, options);
-        let applied = session.apply_explained(command).await;
-        // Closing also keeps a command whose time ran out from being applied later.
-        if let Err(why) = session.close().await {
-            tracing::debug!(%why, "cannot close the session; it will expire");
-        }
-        Ok(applied?)
     }
 }

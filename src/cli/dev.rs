@@ -54,7 +54,7 @@ impl Dev {
         let mut bound = Vec::new();
         for number in 0..self.nodes {
             let listen = self.listen(number)?;
-            let server = Server::bind(&listen).await?.with_dev_login(&self.data_dir);
+            let server = Server::bind(&listen).await?.with_dev_login(&self.data_dir, None);
             bound.push((self.access.apply(server, &[])?, listen));
         }
         let first = bound[0].0.addresses().client.to_string();

@@ -224,6 +224,9 @@ impl ClusterVersion {
     /// From this one on, settings that leave a risk open count as the safe choice.
     #[doc(hidden)]
     pub const SAFE_DEFAULTS: ClusterVersion = ClusterVersion(12);
+    /// From this one on, a stored machine can have the host seal its cursors.
+    #[doc(hidden)]
+    pub const SEALED_CURSORS: ClusterVersion = ClusterVersion(12);
     /// The newest one that this build supports.
     pub const NEWEST: ClusterVersion = ClusterVersion(12);
 

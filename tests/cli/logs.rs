@@ -121,7 +121,10 @@ fn a_replica_that_still_compiles_leaves_no_gap() {
 fn records_name_their_calls_need_rights_and_stay_text() {
     let node = Node::temporary(&[]).with_machine("hall", &component("visitors"));
     for name in ["invented", "another"] {
-        assert_eq!(node.run(["apply", "hall", &json!({ name: {} }).to_string()]).code, 1);
+        assert_eq!(
+            node.run(["apply", "hall", &json!({ name: {} }).to_string(), "--idempotency-key", name]).code,
+            1
+        );
     }
     assert_eq!(figures(&node, "hall"), ["null command 2 2 0"]);
     assert_eq!((calls_metric(&node, "_other"), calls_metric(&node, "invented")), (2, 0));
@@ -172,7 +175,9 @@ fn calls_that_run_out_of_fuel_keep_their_lines_and_lost_lines_leave_a_gap() {
         (place.path().join("data"), write_file(place.path(), "guest.wasm", printing_guest()));
     let node = Node::serve(&data, &["--log=error"]).with_machine("m", &module);
     node.run(["machine", "set", "m", "input_fuel=10000000"]).ok();
-    assert_eq!(["apply", "query"].map(|verb| node.run([verb, "m", "loop", "--timeout=120"]).code), [1, 1]);
+    // Without the key, the guest would also loop at the end of the command's session.
+    assert_eq!(node.run(["apply", "m", "loop", "--timeout=120", "--idempotency-key=k"]).code, 1);
+    assert_eq!(node.run(["query", "m", "loop", "--timeout=120"]).code, 1);
     let expected = ["info command", "crash command", "info query", "crash query"];
     assert_eq!(columns(&logs(&node, "m"), &["level", "kind"]), expected);
     assert_eq!(figures(&node, "m"), ["null command 1 0 1", "null query 1 0 1"]);

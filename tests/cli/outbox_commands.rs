@@ -121,8 +121,10 @@ fn problems_show_in_the_description_the_doctor_and_the_metrics() {
     assert!(!run(&node, "machine show a").ok().contains("\noutbox  "));
 
     run(&node, "machine set a delivery_attempts=1 outbox_bytes=1KiB").ok();
-    apply(&node, "break");
-    apply(&node, "after 0 fragile note x");
+    // Without keys, the ends of the commands' sessions would crash too.
+    for (key, command) in [("a", "break"), ("b", "after 0 fragile note x")] {
+        node.run(["apply", "a", command, "--idempotency-key", key]).ok();
+    }
     wait_count(&node, "failed", 1);
     assert_eq!(findings(&node), ["crashes failed", "outbox_failed failed"]);
     let crashes = run(&node, "machine show a --json").json()["crashes"].take();
@@ -141,12 +143,30 @@ fn problems_show_in_the_description_the_doctor_and_the_metrics() {
         assert_has(&metrics, &[&format!("statehouse_machine_outbox_{gauge}{{machine=\"a\"}} {value}\n")]);
     }
     assert!(!metrics.contains("outbox_timers{machine=\"kv\"}"), "{metrics}");
-    assert_has(&run(&node, "machine export a").stderr, &["leaves out the timers", "(8)"]);
 
     run(&node, "outbox drop a --all --yes").ok();
     run(&node, "outbox resume a").ok();
     node.run(["machine", "upgrade", "a", "--module", &component("notes")]).ok();
     assert_eq!(findings(&node), [""; 0], "the module that crashed no longer runs");
+}
+
+#[test]
+fn an_export_keeps_the_timers_and_an_import_fires_them_once_it_is_resumed() {
+    let directory = directory();
+    let node = serve_courier(&directory.path().join("a"));
+    run(&node, "outbox pause a").ok();
+    apply(&node, "times 2 after 0 note x");
+    apply(&node, "after 86400000 note y");
+    let file = directory.path().join("a.jsonl");
+    std::fs::write(&file, run(&node, "machine export a").ok()).unwrap();
+    assert_has(&run(&node, &format!("machine import b {}", file.display())).stderr, &["outbox resume b"]);
+    let timers = |machine: &str| {
+        let listed = run(&node, &format!("outbox list {machine} --json")).json();
+        Vec::from_iter(listed["entries"].as_array().unwrap().iter().map(|entry| entry["id"].clone()))
+    };
+    assert_eq!((timers("b").len(), timers("b")), (3, timers("a")));
+    run(&node, "outbox resume b").ok();
+    WAIT.until("the due timers have fired", || timers("b") == timers("a")[2..]);
 }
 
 #[test]

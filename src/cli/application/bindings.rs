@@ -250,6 +250,9 @@ pub(super) fn read_hosts(item: &FileItem) -> Result<Vec<String>, Usage> {
         all if all == "*" => Err(host.error("leave out `hosts` to serve all")),
         host => Ok(host),
     })?;
+    if let Some(empty) = item.get("hosts").filter(|_| hosts.is_empty()) {
+        return Err(empty.error("the list is empty: name a host, or leave out `hosts` to serve all others"));
+    }
     Ok(BTreeSet::from_iter(hosts).into_iter().collect())
 }
 

@@ -107,6 +107,13 @@ impl MachineOptions {
 }
 
 impl Application {
+    /// The issuers for which the users of the development login stand in, unless the file says nothing of
+    /// users.
+    pub fn development_issuers(&self) -> Option<&[crate::access::Issuer]> {
+        let access = &self.access;
+        (!access.issuers.is_empty() || access.anonymous.is_some()).then_some(&access.issuers)
+    }
+
     pub fn read(
         directory: &Path,
         purpose: FileUse,

@@ -22,7 +22,7 @@ const NAME_STYLES: [(&str, NameStyle); 5] = [
 ];
 const RESPONSE_KINDS: [(&str, ResponseKind); 3] =
     [("json", ResponseKind::Json), ("whole", ResponseKind::Whole), ("page", ResponseKind::Page)];
-const API_KEYS: [&str; 11] = [
+const API_KEYS: [&str; 12] = [
     "name",
     "machine",
     "hosts",
@@ -31,6 +31,7 @@ const API_KEYS: [&str; 11] = [
     "nulls",
     "plain_integers",
     "ignore_unknown_fields",
+    "comma_lists",
     "token_prefix",
     "errors",
     "error_body",
@@ -110,6 +111,7 @@ fn read_api(item: &FileItem) -> Result<Routes, Usage> {
         has_nulls: flag("nulls")?,
         has_plain_integers: flag("plain_integers")?,
         ignores_unknown_fields: flag("ignore_unknown_fields")?,
+        has_comma_lists: flag("comma_lists")?,
     };
     Ok(Routes {
         style: Some(style).filter(|style| *style != JsonStyle::default()),
@@ -127,13 +129,14 @@ fn read_route(key: &str, item: &FileItem) -> Result<Route, Usage> {
     if !item.is_table() {
         return Ok(Route { function: item.text()?, ..route });
     }
-    item.allow_keys(&["function", "machine", "status", "if_none", "errors", "body", "response"])?;
+    item.allow_keys(&["function", "machine", "status", "if_none", "errors", "body", "cleared", "response"])?;
     Ok(Route {
         function: item.require("function")?.text()?,
         status: item.optional("status", FileItem::status)?.unwrap_or(route.status),
         none_status: item.optional("if_none", FileItem::status)?.unwrap_or(0),
         errors: read_errors(item)?,
         body: item.optional("body", FileItem::text)?.unwrap_or_default(),
+        cleared: item.optional("cleared", FileItem::text)?.unwrap_or_default(),
         response: item
             .optional("response", |it| it.one_of("response", &RESPONSE_KINDS))?
             .unwrap_or_default()

@@ -260,7 +260,7 @@ fn route_differences(present: &Routes, wanted: &Routes) -> Vec<String> {
 }
 
 fn described(route: &Route) -> String {
-    let Route { function, machine, status, none_status, body, errors, .. } = route;
+    let Route { function, machine, status, none_status, body, cleared, errors, .. } = route;
     let mut parts = vec![format!("{route} calls `{function}` of {machine}")];
     parts.push(match route.response() {
         ResponseKind::Json => format!("{status} with JSON"),
@@ -269,6 +269,7 @@ fn described(route: &Route) -> String {
     });
     parts.extend((*none_status != 0).then(|| format!("{none_status} if none")));
     parts.extend((!body.is_empty()).then(|| format!("the body is `{body}`")));
+    parts.extend((!cleared.is_empty()).then(|| format!("`{cleared}` lists its nulls")));
     [parts, statuses(errors)].concat().join(", ")
 }
 

@@ -68,7 +68,7 @@ fn check_bindings(list: &ApplicationList, plan: &DeployPlan) -> Result<(), Strin
                     sizes.remove(&binding.part().to_string());
                     continue;
                 }
-                BindingAction::Reserve(_) | BindingAction::Release(_) => continue,
+                BindingAction::Reserve(_) | BindingAction::Release(_) | BindingAction::Assign(_) => continue,
             },
             _ => continue,
         };

@@ -92,7 +92,7 @@ pub struct Deploy {
     /// Upgrade even if the rehearsal finds new violations of invariants, or cannot check them
     #[arg(long)]
     accept_violations: bool,
-    /// Upgrade even if that loses or hides rows, values, timers or replies
+    /// Deploy even if that loses or hides rows, values, timers or replies, or a renamed machine starts empty
     #[arg(long)]
     accept_data_loss: bool,
     /// Upgrade even if a module would break clients
@@ -312,7 +312,7 @@ impl Deployment<'_> {
             let text = "the cluster records applications only from version 10 on";
             plan.warnings.push(format!("{text}, so a role or destination that leaves the file may stay"));
         }
-        ownership.note_machines(self.has_chosen_name, &mut plan);
+        ownership.note_machines(self.has_chosen_name || options.accept_data_loss, &mut plan);
         ownership.check(records, view.access.as_ref(), options.change_shared, &mut plan);
         for client in self.clients.iter().filter(|client| !client.is_current) {
             let name = client.directory.display().to_string();

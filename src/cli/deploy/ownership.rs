@@ -147,7 +147,7 @@ impl<'a> Ownership<'a> {
     }
 
     /// Points out the machines that have left the file, and those that a new one may be meant to replace.
-    pub fn note_machines(&self, has_chosen_name: bool, plan: &mut DeployPlan) {
+    pub fn note_machines(&self, accepts_empty: bool, plan: &mut DeployPlan) {
         for OtherMachine { name, .. } in
             self.other_machines.iter().filter(|it| self.had(PartKind::Machine, &it.name))
         {
@@ -156,7 +156,10 @@ impl<'a> Ownership<'a> {
                  machine delete {name}`"
             ));
         }
-        for step in plan.steps.iter().filter(|_| !has_chosen_name) {
+        if accepts_empty {
+            return;
+        }
+        for step in &plan.steps {
             let DeployAction::Create(target, _) = &step.action else { continue };
             let new = &target.spec.name;
             let nearby =
@@ -164,9 +167,10 @@ impl<'a> Ownership<'a> {
             let former =
                 Vec::from_iter(nearby.filter(|it| it.siblings.contains(new)).map(|it| it.name.as_str()));
             if !former.is_empty() {
-                plan.warnings.push(format!(
-                    "{new} starts empty, and the same project runs as {}. If you have renamed it, the data \
-                     stays there: return to that name, or copy it with `statehouse restore --as`",
+                plan.refusals.push(format!(
+                    "{new} would start empty, and the same project runs as {}. If you have renamed it, the \
+                     data stays there: return to that name, copy it with `statehouse restore --as`, or give \
+                     --accept-data-loss",
                     shown("machine", &former)
                 ));
             }

@@ -110,6 +110,7 @@ impl DeployAction<'_> {
             Self::Bind(action) => match &**action {
                 BindingAction::Set(binding) | BindingAction::Remove(binding) => Some(binding.part().kind()),
                 BindingAction::Reserve(_) | BindingAction::Release(_) => Some(PartKind::Machine),
+                BindingAction::Assign(_) => Some(PartKind::Site),
             },
             Self::Publish(_) => Some(PartKind::Site),
             Self::WriteClient(_) => None,

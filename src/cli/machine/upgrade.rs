@@ -251,7 +251,7 @@ impl UpgradeCommand {
             );
         }
         if self.guard.is_some() {
-            let heading = "warning: the guard, which rolls back if the new module crashes, has limits:";
+            let heading = "the guard, which rolls back if the new module crashes, has limits:";
             lines.extend(rollback::listed(heading, &guard_limits(tables)));
         }
         lines
@@ -370,7 +370,7 @@ fn ways_back(name: &str, status: &VersionStatus, tables: &v1::CompareTablesRespo
             "until {}, the guard returns to the previous code after {}{}",
             output::time(LogTime(guard.until_ms)),
             rollback::crashes(guard.crashes_max),
-            if tables.guard_limits.is_empty() { "" } else { ", but only if that code can read the data" }
+            if tables.guard_limits.is_empty() { "" } else { ", but only if that loses no data" }
         ),
     }));
     lines.extend(status.alarm.as_ref().map(|alarm| format!("warning: {}", rollback::alarm_text(alarm))));

@@ -197,13 +197,12 @@ fn agent_notes(files: &[(String, String)]) -> (String, String) {
 
 fn settings_of(project: &Project) -> String {
     let Project { name, language, world, typed, .. } = project;
-    let settings = format!(
+    format!(
         "# Settings of `statehouse module build`.\nname = \"{name}\"\nlanguage = \"{}\"\nworld = \"{}\"\n{}",
         language.name(),
         world.name(),
         if *typed { "typed = true\n" } else { "" }
-    );
-    settings + "strict = true\n"
+    )
 }
 
 /// The library of a typed project.

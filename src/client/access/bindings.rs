@@ -38,11 +38,23 @@ impl Binding {
 
     /// The first cluster version that can have it, and its description for an error.
     pub fn needed_version(&self) -> (ClusterVersion, &'static str) {
+        if self.routes.as_ref().is_some_and(|api| {
+            api.style.is_some_and(|style| style.has_comma_lists)
+                || api.routes.iter().any(|it| !it.cleared.is_empty())
+        }) {
+            return (ClusterVersion::SAFE_DEFAULTS, "`comma_lists` and `cleared`");
+        }
         let is_described = self.hook.as_ref().is_some_and(|hook| hook.scheme() == SignatureScheme::Described);
         match is_described || self.routes.is_some() {
             true => (ClusterVersion::ROUTES, "routes, and hooks with other schemes or an `id`,"),
             false => (ClusterVersion::BINDINGS, "hooks, schedules and sites"),
         }
+    }
+
+    /// The hosts that its site or its routes list.
+    pub fn hosts(&self) -> &[String] {
+        let of_routes = self.routes.as_ref().map(|routes| &routes.hosts[..]);
+        self.site.as_ref().map(|site| &site.hosts[..]).or(of_routes).unwrap_or_default()
     }
 
     /// Whether these are two sites that would answer the same requests.
@@ -92,6 +104,7 @@ impl fmt::Display for BindingAction {
             BindingAction::Remove(binding) => write!(f, "remove the {}", binding.part()),
             BindingAction::Reserve(it) => write!(f, "reserve {:?} of {}", it.functions, it.machine),
             BindingAction::Release(it) => write!(f, "release {:?} of {}", it.functions, it.machine),
+            BindingAction::Assign(it) => write!(f, "assign the host {:?} to {:?}", it.host, it.environment),
         }
     }
 }

@@ -192,6 +192,15 @@ impl Client {
         Ok(self.call(RetryPolicy::IfNotDone, message, call).await?.index)
     }
 
+    /// Lets a machine of `builtin:kv` continue at a revision that the clock decides, and compacts it there.
+    #[doc(hidden)]
+    pub async fn skip_revisions(&self, name: &str) -> Result<(), Error> {
+        let message = v1::SkipRevisionsRequest { name: name.into() };
+        let call =
+            |channel, message| async move { MachinesClient::new(channel).skip_revisions(message).await };
+        self.call(RetryPolicy::IfNotDone, message, call).await.map(drop).map_err(explain_release)
+    }
+
     /// Sets whether every call of a machine has a fresh instance. Returns the index of that change.
     #[doc(hidden)]
     pub async fn isolate_machine(&self, name: &str, isolated: bool) -> Result<u64, Error> {

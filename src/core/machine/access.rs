@@ -20,22 +20,13 @@ pub(super) enum QueryPart {
     First,
     /// The first part, once it has granted this verdict.
     Granted(Bytes),
-    Second {
-        verdict: Bytes,
-        /// Takes the place of the user in the key of its random bytes.
-        reader: String,
-    },
+    /// The second part, with its verdict.
+    Second(Bytes),
 }
 
 impl QueryPart {
-    pub(super) fn second(verdict: Bytes, request: &[u8]) -> QueryPart {
-        let hash = blake3::keyed_hash(blake3::hash(request).as_bytes(), &verdict);
-        // No user's name has this first character.
-        QueryPart::Second { verdict, reader: format!("\0{hash}") }
-    }
-
     pub(super) fn grant(&mut self, verdict: Vec<u8>) -> Result<(), CallError> {
-        if matches!(self, QueryPart::Second { .. }) {
+        if matches!(self, QueryPart::Second(_)) {
             return Err(CallError::Limit("access.grant-access in the second part of a query".into()));
         }
         if verdict.len() > VERDICT_BYTES_MAX {

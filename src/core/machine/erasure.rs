@@ -11,12 +11,14 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::apply::BatchRun;
+use super::batch::{Act, Operation};
 use super::idempotency::rows::QUEUE_ROWS;
 use super::lease;
 use super::outbox::ENTRY_ROWS;
 use super::outcome::Outcome;
 use super::principal::{self, CallerKind, Principal};
 use super::quota::{self, LEASE_OWNER_ROWS, ROW_OWNER_ROWS};
+use super::versions::VersionAct;
 use super::view::{Direction, Span, Table};
 use crate::error::Fault;
 
@@ -38,6 +40,15 @@ pub struct ErasureStep {
     /// Whether it looks only at the outbox.
     #[prost(bool, tag = "4")]
     pub keeps_data: bool,
+}
+
+impl Operation {
+    /// Whether it is a step of an erasure, after which no replica may remember earlier commands.
+    #[doc(hidden)]
+    pub fn erases_user(&self) -> bool {
+        let Some(Act::Version(version)) = &self.act else { return false };
+        matches!(&version.step, Some(VersionAct::Erase(step)) if !step.keeps_data)
+    }
 }
 
 /// The answer to one step.

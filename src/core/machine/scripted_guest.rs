@@ -273,7 +273,7 @@ impl Call<'_> {
                 self.call_state.set(key.as_bytes().to_vec(), user.into())?;
             }
             ("random", []) => {
-                let key = self.call_state.random_key().map_err(Ending::Fault)?;
+                let key = self.call_state.random_key(Default::default).map_err(Ending::Fault)?;
                 let number = key.map_or("predictable".into(), |key| hex::encode(&key[..4]));
                 self.instance.memory.insert("random".into(), number.clone());
                 self.say(number);

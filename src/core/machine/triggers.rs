@@ -12,6 +12,7 @@
 //! | `Ts` user | the last occurrence of a schedule |
 
 use bytes::Bytes;
+use prost::Message;
 
 use super::apply::{Abort, BatchRun, done};
 use super::batch::Operation;
@@ -49,6 +50,21 @@ impl Trigger {
     }
 }
 
+/// An occurrence that has crashed until the next one was due.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct FailedOccurrence {
+    /// The user of the schedule.
+    #[prost(string, tag = "1")]
+    pub user: String,
+    /// As in [`Trigger::Occurrence`].
+    #[prost(uint64, tag = "2")]
+    pub previous_ms: u64,
+    #[prost(uint64, tag = "3")]
+    pub at_ms: u64,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub command: Bytes,
+}
+
 /// The last occurrence of the schedule with this user; 0 if there was none.
 pub fn last_occurrence_ms(view: &dyn View, user: &str) -> Result<u64, Fault> {
     number(view.get(Table::Leases, &schedule_row(user))?.as_deref())
@@ -69,6 +85,21 @@ impl BatchRun<'_> {
             }
         };
         Ok(self.here(outcome))
+    }
+
+    /// Counts an occurrence as run. Returns false if the last one is no longer `previous_ms`.
+    pub(super) fn pass_occurrence(
+        &mut self,
+        user: &str,
+        previous_ms: u64,
+        at_ms: u64,
+    ) -> Result<bool, Fault> {
+        let row = schedule_row(user);
+        let is_next = read(self.host_rows().0, &row)? == previous_ms;
+        if is_next {
+            write(self.host_rows().0, &row, at_ms);
+        }
+        Ok(is_next)
     }
 
     fn apply_event(&mut self, operation: &Operation, id: &[u8]) -> Result<Outcome, Abort> {

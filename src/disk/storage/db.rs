@@ -30,6 +30,9 @@ use crate::error::{Error, Fault, REPAIR};
 use crate::machine::view::{Direction, Visitor};
 use crate::priority::{lengthen_slices_of, threads_give_way};
 use crate::storage::damage::{DamageRecord, NEXT_START, READ_ALONE, is_damage, is_read_error};
+
+/// The most files of the write-ahead log that the log database keeps for reuse.
+pub(super) const RECYCLED_FILES_MAX: usize = 4;
 pub use crate::storage::db::disk_waits::with_disk_waits;
 pub use crate::storage::db::files::{FileError, FileReader, TableFile};
 pub use crate::storage::db::sst::{IncomingFile, SortedFile};

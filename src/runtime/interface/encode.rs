@@ -109,20 +109,15 @@ impl Function {
         let is_named = |parameter: &&Field| pairs.iter().any(|(name, _)| *name == parameter.name);
         let remaining: Vec<&Field> =
             self.parameters.iter().filter(|parameter| !is_named(parameter)).collect();
-        // Among named arguments, a word of this form is more likely a misspelt name than a value.
-        if !pairs.is_empty()
-            && let Some(name) = positional.iter().find_map(|word| misspelt_name(word))
-        {
-            find_field(&self.parameters, name, "argument")?;
-        }
-        for name in positional.iter().filter_map(|word| misspelt_name(word)) {
-            if let Some(meant) = self.parameters.iter().find(|it| folded(&it.name) == folded(name)) {
-                return Err(format!(
-                    "unknown argument {}: write `{}`. If the whole word is a value, put NAME= before it",
-                    quote(name),
-                    meant.name
-                ));
-            }
+        if let Some(name) = positional.iter().find_map(|word| misspelt_name(word)) {
+            let remedy = match self.parameters.iter().find(|it| folded(&it.name) == folded(name)) {
+                Some(meant) => format!("write `{}`", meant.name),
+                None => format!("the parameters are {}", names(&self.parameters)),
+            };
+            return Err(format!(
+                "unknown argument {}: {remedy}. If the whole word is a value, put NAME= before it",
+                quote(name)
+            ));
         }
         if let Some(extra) = positional.get(remaining.len()) {
             let names = names(&self.parameters);
@@ -130,20 +125,6 @@ impl Function {
         }
         pairs.extend(remaining.iter().map(|parameter| parameter.name.as_str()).zip(positional));
         self.canonical_words(pairs)
-    }
-
-    /// Warns about a word of a command line that looks like `NAME=VALUE`, but is taken as a value.
-    pub fn warning_about(&self, word: &str) -> Option<String> {
-        let name = misspelt_name(word).filter(|name| !name.is_empty())?;
-        self.parameters.iter().all(|parameter| parameter.name != name).then(|| {
-            format!(
-                "{} is no parameter of `{}`, so the whole word is taken as a value. If that is intended, put \
-                 NAME= before it (parameters: {})",
-                quote(name),
-                self.name,
-                names(&self.parameters)
-            )
-        })
     }
 
     /// Finds a parameter. The error lists those that exist.
@@ -159,7 +140,8 @@ impl Function {
 /// Returns the name in a word that looks like `NAME=VALUE`. The padding of base64 does not count.
 fn misspelt_name(word: &str) -> Option<&str> {
     let (name, _) = word.trim_end_matches('=').split_once('=')?;
-    name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)).then_some(name)
+    let is_of_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    (!name.is_empty() && name.bytes().all(is_of_name)).then_some(name)
 }
 
 /// A name without the case and the separators in which languages differ.

@@ -231,7 +231,7 @@ fn words_are_bare_text_or_json_by_position_or_name() {
     for (words, expected) in [
         (&["\"x\"", "-5"][..], r#"{"a":"\"x\"","b":"-5"}"#),
         (&["b=1", "null", "point"], r#"{"a":"null","b":"1","c":"point"}"#),
-        (&["x=y", "1", r#"{"circle": 1.0}"#, "AA=="], r#"{"a":"x=y","b":"1","c":{"circle":1},"d":"AA=="}"#),
+        (&["x =y", "1", r#"{"circle": 1.0}"#, "AA=="], r#"{"a":"x =y","b":"1","c":{"circle":1},"d":"AA=="}"#),
         (&["a=b=1", "1", "c=point", "AA=="], r#"{"a":"b=1","b":"1","c":"point","d":"AA=="}"#),
     ] {
         assert_eq!(encode(words), Ok(format!("{{\"f\":{expected}}}")));
@@ -275,9 +275,8 @@ fn a_name_in_the_spelling_of_another_language_is_no_value() {
         assert!(encode(word).unwrap_err().contains("write `account-id`"), "{word}");
     }
     assert_eq!(encode("account-id=account_id=ann").unwrap(), r#"{"f":{"account-id":"account_id=ann"}}"#);
-    assert_eq!(encode("a=b").unwrap(), r#"{"f":{"account-id":"a=b"}}"#);
-    let is_warned = |word: &str| function.warning_about(word).is_some();
-    assert_eq!(["a=b", "account-id=a=b", "AA==", "set a=1"].map(is_warned), [true, false, false, false]);
+    assert!(encode("a=b").unwrap_err().contains("put NAME= before it"));
+    assert!(["account-id=a=b", "AA==", "set a=1", "=1"].into_iter().all(|word| encode(word).is_ok()));
 }
 
 #[test]

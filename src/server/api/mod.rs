@@ -70,6 +70,7 @@ use self::proxies::TrustedProxies;
 use self::sites::{SiteGuard, Sites};
 pub use self::sites::{parse_host, parse_origin};
 use self::socket::PortTls;
+use crate::access::Issuer;
 use crate::access::v1::account_server::AccountServer;
 use crate::access::v1::applications_server::ApplicationsServer;
 use crate::access::v1::end_users_server::EndUsersServer;
@@ -242,7 +243,7 @@ pub struct Server {
     /// The clients that the HTTP API serves.
     http_guard: http::ApiGuard,
     /// The directory with the key of the login for development, if that login is on.
-    dev_login: Option<PathBuf>,
+    dev_login: Option<(PathBuf, Option<Vec<Issuer>>)>,
     audit: Option<Arc<AuditLog>>,
     addresses: Addresses,
 }
@@ -394,11 +395,12 @@ impl Server {
     }
 
     /// Turns on the login for development, by which anybody on this computer can act as an end user. It keeps
-    /// its key in `directory`, which must exist when the server starts.
+    /// its key in `directory`, which must exist when the server starts. From the first request on, its users
+    /// have the roles and claims of `issuers`, if those are given.
     #[doc(hidden)]
     #[must_use]
-    pub fn with_dev_login(self, directory: &Path) -> Server {
-        Server { dev_login: Some(directory.to_owned()), ..self }
+    pub fn with_dev_login(self, directory: &Path, issuers: Option<&[Issuer]>) -> Server {
+        Server { dev_login: Some((directory.to_owned(), issuers.map(Vec::from))), ..self }
     }
 
     /// Believes the header `X-Forwarded-For` of the proxies at these addresses or in these networks.
@@ -484,8 +486,10 @@ impl Server {
         let (stop, stopping) = watch::channel(false);
         let (answers, machines_answer) = watch::channel(false);
         let ready = machines_answer.clone();
-        let start_login = |directory| DevLogin::start(&node, directory, self.http_guard.sites.clone());
-        let dev_login = self.dev_login.as_deref().map(start_login).transpose()?;
+        let start_login = |(directory, issuers): (PathBuf, Option<Vec<Issuer>>)| {
+            DevLogin::start(&node, &directory, issuers.as_deref(), self.http_guard.sites.clone())
+        };
+        let dev_login = self.dev_login.map(start_login).transpose()?;
         let context = Arc::new(ServiceContext {
             node,
             limits,

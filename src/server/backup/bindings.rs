@@ -36,8 +36,14 @@ impl RestorePlan<'_> {
         cluster: &impl BackupEndpoint,
         warnings: &mut Vec<String>,
     ) -> Result<Vec<ApplicationPart>, Error> {
+        let (hosts, others): (Vec<_>, Vec<_>) =
+            actions_of(&self.backup).into_iter().partition(|it| matches!(it, BindingAction::Assign(_)));
+        for step in hosts.chunks(STEP_ACTIONS_MAX) {
+            import(cluster, step).await?;
+        }
+
         let mut parts = Vec::new();
-        for action in actions_of(&self.backup) {
+        for action in others {
             let BindingAction::Set(binding) = action else { continue };
             let part = binding.part();
             match import(cluster, &[BindingAction::Set(Binding { revision: 0, ..binding })]).await {

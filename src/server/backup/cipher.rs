@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use crate::error::Error;
 use crate::time::{self, Clock};
@@ -50,20 +50,33 @@ impl BackupKey {
         let text = text.map_err(|why| Error::Invalid(format!("cannot read {subject}: {why}")))?;
         // Editors of Windows begin a file with a byte order mark.
         let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text).trim_ascii();
-        let is_key = |bytes: &Vec<u8>| bytes.len() == KEY_BYTES;
-        // A hexadecimal key of another length may also be valid base64.
-        let bytes = match text.iter().all(u8::is_ascii_hexdigit) {
-            true => hex::decode(text).ok(),
-            false => STANDARD.decode(text).ok(),
+        let form = match str::from_utf8(text) {
+            Ok(text) if !text.contains('\0') => {
+                // `xxd -p` wraps its lines.
+                let digits = String::from_iter(text.split_ascii_whitespace());
+                if let Some(key) = decode_key(&digits) {
+                    return Ok(Cipher::new(&key));
+                }
+                format!("it has {} bytes", text.len())
+            }
+            _ => "it is binary or in UTF-16, instead of plain text".into(),
         };
-        bytes.filter(is_key).map(|key| Cipher::new(&key)).ok_or_else(|| {
-            Error::Invalid(format!(
-                "{subject} is no key: it has {} bytes, and a key is {KEY_BYTES} random bytes as 64 \
-                 hexadecimal digits or in base64. Make one with `openssl rand -hex 32`",
-                text.len()
-            ))
-        })
+        Err(Error::Invalid(format!(
+            "{subject} is no key: {form}, and a key is {KEY_BYTES} random bytes as 64 hexadecimal digits or \
+             in base64. Make one with `openssl rand -hex 32`"
+        )))
     }
+}
+
+fn decode_key(digits: &str) -> Option<Vec<u8>> {
+    // A hexadecimal key of another length may also be valid base64.
+    let bytes = match digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        true => hex::decode(digits).ok(),
+        false => {
+            URL_SAFE_NO_PAD.decode(digits.trim_end_matches('=').replace('+', "-").replace('/', "_")).ok()
+        }
+    };
+    bytes.filter(|bytes| bytes.len() == KEY_BYTES)
 }
 
 fn read_text(source: impl Read) -> io::Result<Vec<u8>> {

@@ -32,6 +32,7 @@ pub(crate) fn check_action(action: &BindingAction) -> Result<(), String> {
     match action {
         BindingAction::Set(binding) => check(binding),
         BindingAction::Remove(binding) => catalog::check_full_name(&binding.name),
+        BindingAction::Assign(it) => environment::check_name(&it.environment),
         BindingAction::Reserve(it) | BindingAction::Release(it) => {
             catalog::check_full_name(&it.machine)?;
             it.functions.iter().try_for_each(|function| RoleGrant::call(&it.machine, function).check())

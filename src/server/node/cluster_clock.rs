@@ -7,8 +7,8 @@
 //! recalled. A large step therefore counts only after the majority has shown it for [`STEP_HOLD_MS`].
 //!
 //! A node that starts takes the time of one that runs. If none runs, the clocks are the only evidence: a long
-//! outage looks like a step, and waiting would delay every start. `machine::aging` makes that harmless for
-//! the data that expires.
+//! outage looks like a step. So a start holds only a step of over [`OUTAGE_MS_MAX`], and `machine::aging`
+//! makes a smaller one harmless for the data that expires.
 //!
 //! # Layout
 //! - `steady`: corrects the drift of the clock that times the machines
@@ -17,6 +17,7 @@ mod steady;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -34,6 +35,9 @@ pub const MACHINE_OFFSET_MS_MAX: u64 = 5_000;
 /// How long a majority must show a step before the cluster's time takes it.
 pub const STEP_HOLD_MS: u64 = 10_000;
 
+/// A node whose clock is further beyond the last time in its logs takes that for a step.
+const OUTAGE_MS_MAX: u64 = 90 * 24 * 60 * 60_000;
+
 /// One round counts for at most this much of that time, because the process may have been stopped.
 const ROUND_MS_MAX: u64 = 1_000;
 
@@ -46,6 +50,25 @@ const UNKNOWN: i64 = i64::MIN;
 /// The wall clock's offset from the monotonic clock.
 pub fn offset_ms(now: Now) -> i64 {
     now.wall_ms as i64 - now.monotonic_ms as i64
+}
+
+/// Waits until a large step since the node's last run has lasted, or has been corrected. A computer that
+/// boots with a wrong clock gets the right one from the network within seconds. Blocks.
+pub fn hold_step_at_start(last_logged: LogTime) {
+    let clock = Clock::start();
+    let step_ms = || clock.now().wall_ms.saturating_sub(last_logged.0);
+    if last_logged.0 == 0 || step_ms() <= OUTAGE_MS_MAX {
+        return;
+    }
+
+    tracing::warn!(
+        days = step_ms() / (24 * 60 * 60_000),
+        "the clock is far beyond the last entry of the log, so overdue timers will fire: stop the node \
+         within 10 s if the clock is wrong"
+    );
+    while step_ms() > OUTAGE_MS_MAX && clock.elapsed_ns() / 1_000_000 < STEP_HOLD_MS {
+        std::thread::sleep(Duration::from_millis(100));
+    }
 }
 
 /// The result of one round of probes. Times are offsets from this node's monotonic clock.

@@ -13,9 +13,9 @@
 //! - `backups`: backups, restores, recoveries and standbys; `balancer`: moves leaders and replicas between
 //!   nodes
 //! - `cluster`: adds and removes nodes, and moves replicas to where the catalog wants them
-//! - `users`: users, roles and their limits; `upgrades`: rehearsals, guards, rollbacks and replay files;
-//!   `outbox::operator`: operators' changes of outboxes and destinations; `issuers`: end users' providers;
-//!   `bindings`: hooks, schedules and sites
+//! - `upgrades`: rehearsals, guards, rollbacks and replay files
+//! - `users`: users, roles and their limits; `outbox::operator`: operators' changes of outboxes and
+//!   destinations; `issuers`: end users' providers; `bindings`: hooks, schedules and sites
 //! - `report`: the status of nodes and replicas; `call_reports`: the logs and figures of machines
 //! - `live`: live queries; `healing`: finds and heals damage; `supervision`: bad disks, clocks and links
 //! - `machines`: creates, upgrades and deletes machines; [`leases`], with sessions; [`watches`];

@@ -96,13 +96,13 @@ impl NodeParts {
         let modules = Arc::new(Modules::new(&base, &router));
         let commands = Arc::new(Commands::new(&base, &router));
         let machines = Arc::new(Machines::new(&base, &router, &modules));
-        let versions = Arc::new(Versions::new(&base, &router, &modules, &machines));
         let leases = Arc::new(Leases::new(&base, &router));
         let consistency = Arc::new(ConsistencyChecker::new(&base, &router, &modules));
         let health = Arc::new(Health::new(&base));
         let deliveries = Arc::new(Deliveries::new(&base, &router));
         let reports = Arc::new(Reports::new(&base, &router, &health, &deliveries));
         let users = Arc::new(Users::new(&base, &router, &reports));
+        let versions = Arc::new(Versions::new(&base, &router, &modules, &machines, &users));
         let membership = Arc::new(ClusterMembership::new(&base, &router));
         let reconciler = Arc::new(Reconciler::new(&base, &router, &modules, removal, found));
         let backups = Backups::new(

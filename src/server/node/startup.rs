@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::base::Base;
 use super::cluster::join::Joined;
-use super::cluster_clock::ClusterClock;
+use super::cluster_clock::{self, ClusterClock};
 use super::config::NodeConfig;
 use super::disk::DiskAlarms;
 use super::following::Following;
@@ -76,6 +76,7 @@ pub(super) fn open(config: NodeConfig, Joined { directory, net }: Joined) -> Res
     let module_cache = Arc::new(open_module_cache(&config, &directory)?);
     let mut found = StartupState::of(logs, opened, &state, &snapshots)
         .map_err(|why| healing::note_failed_start(&state, why))?;
+    cluster_clock::hold_step_at_start(found.last_time());
     let (clock, raft_loop, registry) = (Clock::start(), RaftHandle::default(), Arc::new(Registry::default()));
     let [(ready, ready_queue), (bulk, bulk_queue), (long, long_queue)] = [(); 3].map(|()| channel::new());
     let (task_sender, background_tasks) = BackgroundTasks::new();

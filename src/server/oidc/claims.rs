@@ -4,6 +4,7 @@ use serde_json::{Map, Value};
 
 use super::{ClaimCondition, names, trust};
 use crate::access::{DEVELOPMENT_ISSUER, Issuer};
+use crate::id::ClusterVersion;
 use crate::machine::principal::CLAIMS_BYTES_MAX;
 
 /// In a token of the login for development: the names of the claims that the developer has chosen.
@@ -23,7 +24,7 @@ pub(crate) struct UserProfile {
 
 impl UserProfile {
     /// Applies an issuer's rules. The error is the reason why the token is refused.
-    pub(super) fn of(all: &Value, issuer: &Issuer) -> Result<UserProfile, String> {
+    pub(super) fn of(all: &Value, issuer: &Issuer, version: ClusterVersion) -> Result<UserProfile, String> {
         trust::check_session(all)?;
         for requirement in &issuer.rules().requirements {
             let condition = ClaimCondition::parse(requirement)?;
@@ -35,14 +36,14 @@ impl UserProfile {
                     issuer.name
                 ));
             }
-            condition.check_trust(all)?;
+            condition.check_trust(all, version)?;
         }
         let mut roles = issuer.roles.clone();
         let mut withheld_roles = Vec::new();
         for rule in &issuer.rules().roles {
             let condition = ClaimCondition::parse(&rule.condition)?;
             if condition.failed_claim(all)?.is_none() && !roles.contains(&rule.role) {
-                match condition.check_trust(all) {
+                match condition.check_trust(all, version) {
                     Ok(()) => roles.push(rule.role.clone()),
                     Err(why) => withheld_roles.push((rule.role.clone(), why)),
                 }

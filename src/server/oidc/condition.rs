@@ -1,10 +1,12 @@
 //! Conditions on the claims of a token, such as `tid=A,B and groups="Research and Development"`.
 //!
-//! Promises: a claim that is missing or null passes no test, so a misspelt name admits nobody.
+//! Promises: a claim that is missing or null passes no test, so a misspelt name admits nobody. Only the test
+//! of a flag can admit its absence.
 
 use serde_json::Value;
 
 use super::{claims, quoted, trust};
+use crate::id::ClusterVersion;
 
 /// The separator of a claim that has a list in one text: OAuth's scopes, and Clerk's permissions, features
 /// and plans.
@@ -78,7 +80,7 @@ impl<'t> ClaimCondition<'t> {
 
     /// Checks that the provider vouches for each tested claim. A condition that lists the values of a
     /// claim's flag decides about that flag itself.
-    pub(super) fn check_trust(&self, all: &Value) -> Result<(), String> {
+    pub(super) fn check_trust(&self, all: &Value, version: ClusterVersion) -> Result<(), String> {
         for claim in self.claims() {
             trust::check_author(claim)?;
             if let Some(flag) = trust::unverified_flag_of_value(all, claim)?
@@ -86,8 +88,27 @@ impl<'t> ClaimCondition<'t> {
             {
                 return Err(trust::unverified(claim, &flag));
             }
+
+            let has_flag = |flag: &String| claims::find(all, flag).is_ok_and(|value| value.is_some());
+            if version >= ClusterVersion::SAFE_DEFAULTS
+                && trust::is_address(claim)
+                && !self.names_flag_of(claim)
+                && !trust::flags_of(claim).iter().any(has_flag)
+            {
+                return Err(format!(
+                    "the token does not say that its claim `{claim}` is verified. If the provider confirms \
+                     every address, {}",
+                    trust::acceptance(claim)
+                ));
+            }
         }
         Ok(())
+    }
+
+    /// Whether it lists the values of a flag of this claim.
+    pub(super) fn names_flag_of(&self, claim: &str) -> bool {
+        let flags = trust::flags_of(claim);
+        self.0.iter().any(|test| test.lists_values() && flags.iter().any(|flag| flag == test.claim))
     }
 
     /// For each test that fails: its claim, and a value that would pass. Two numbers in a row give the same
@@ -96,7 +117,7 @@ impl<'t> ClaimCondition<'t> {
         let mut samples = Vec::new();
         for test in &self.0 {
             let value = claims::read(all, test.claim).ok().flatten();
-            if value.is_some_and(|value| test.matches(value) != test.is_negated) {
+            if test.passes(value) {
                 continue;
             }
             let number = if value.is_some() { number } else { number / 2 };
@@ -116,8 +137,7 @@ impl<'t> ClaimCondition<'t> {
     /// The first claim that fails its test. The error says why a claim cannot be read.
     pub(super) fn failed_claim(&self, all: &Value) -> Result<Option<&'t str>, String> {
         for test in &self.0 {
-            let value = claims::read(all, test.claim)?.filter(|value| !value.is_null());
-            if value.is_none_or(|value| test.matches(value) == test.is_negated) {
+            if !test.passes(claims::read(all, test.claim)?) {
                 return Ok(Some(test.claim));
             }
         }
@@ -150,6 +170,17 @@ impl<'t> ClaimTest<'t> {
             has_bracket: values.starts_with(['[', '(', '{']),
             alternatives,
         })
+    }
+
+    fn passes(&self, value: Option<&Value>) -> bool {
+        match value.filter(|value| !value.is_null()) {
+            Some(value) => self.matches(value) != self.is_negated,
+            None => {
+                trust::is_flag(self.claim)
+                    && self.lists_values()
+                    && self.alternatives.iter().any(|pattern| pattern.matches(trust::MISSING))
+            }
+        }
     }
 
     fn matches(&self, value: &Value) -> bool {

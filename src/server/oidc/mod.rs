@@ -32,6 +32,7 @@ pub use self::sample::SampleUser;
 pub use self::token::EndUser;
 pub(crate) use self::token::{UnverifiedToken, is_foreign};
 pub use self::trust::check_deciding_claims;
+pub(crate) use self::trust::expects_address_flag;
 use crate::access::{DEVELOPMENT_ISSUER, Issuer, StrangerLimits};
 use crate::machine::environment;
 

@@ -6,6 +6,7 @@ use super::ClaimCondition;
 use super::claims::UserProfile;
 use super::condition::separator;
 use crate::access::Issuer;
+use crate::id::ClusterVersion;
 
 /// The claims that providers send as lists end so.
 const LIST_CLAIMS: [&str; 4] = ["amr", "groups", "permissions", "roles"];
@@ -35,7 +36,10 @@ impl SampleUser {
                 return Err(format!("the claim `{claim}` does not meet `{text}`"));
             }
         }
-        let UserProfile { roles, claims, .. } = UserProfile::of(&all, issuer)?;
+        if all.get("email").is_some() && all.get("email_verified").is_none() {
+            all["email_verified"] = true.into();
+        }
+        let UserProfile { roles, claims, .. } = UserProfile::of(&all, issuer, ClusterVersion::NEWEST)?;
         Ok(SampleUser { roles, claims: serde_json::from_str(&claims).map_err(|why| why.to_string())? })
     }
 }

@@ -48,7 +48,7 @@ fn issuer(url: &str, keys: &[Value]) -> Arc<Issuer> {
 
 fn verify(token: &str, issuer: &Arc<Issuer>) -> Result<EndUser, String> {
     let token = UnverifiedToken::parse(token)?;
-    token.verify(token.issuer([issuer].into_iter())?, NOW_MS)
+    token.verify(token.issuer([issuer].into_iter())?, NOW_MS, crate::id::ClusterVersion::NEWEST)
 }
 
 /// A new public key, and the function that signs with it.

@@ -11,6 +11,7 @@ use super::claims::UserProfile;
 use super::parties::TokenParties;
 use super::{keys, lacks, names, quoted};
 use crate::access::{DEVELOPMENT_ISSUER, Issuer, PublicKey};
+use crate::id::ClusterVersion;
 
 /// Maximum length of a token.
 const TOKEN_BYTES_MAX: usize = 16 << 10;
@@ -36,6 +37,8 @@ pub struct EndUser {
     /// The position of the signing key among that issuer's.
     key: usize,
     parties: TokenParties,
+    /// The cluster version whose rules have given the roles.
+    pub(crate) version: ClusterVersion,
 }
 
 impl EndUser {
@@ -48,7 +51,7 @@ impl EndUser {
             return Ok(Cow::Borrowed(&self.profile));
         }
         let all: Value = serde_json::from_str(&self.payload).map_err(|why| why.to_string())?;
-        UserProfile::of(&all, present).map(Cow::Owned)
+        UserProfile::of(&all, present, self.version).map(Cow::Owned)
     }
 
     /// The part of its memory that grows with the token.
@@ -201,7 +204,12 @@ impl<'t> UnverifiedToken<'t> {
     }
 
     /// Verifies the token for the issuer that was chosen for it.
-    pub fn verify(&self, issuer: Arc<Issuer>, now_ms: u64) -> Result<EndUser, String> {
+    pub fn verify(
+        &self,
+        issuer: Arc<Issuer>,
+        now_ms: u64,
+        version: ClusterVersion,
+    ) -> Result<EndUser, String> {
         let expires_ms = self.time_ms("exp")?;
         if expires_ms <= now_ms {
             return Err(format!("the token expired {} s ago: log in again", (now_ms - expires_ms) / 1_000));
@@ -223,8 +231,17 @@ impl<'t> UnverifiedToken<'t> {
                 .into());
         }
         let (name, profile) =
-            (names::user_name(&self.claims, &issuer)?, UserProfile::of(&self.claims, &issuer)?);
+            (names::user_name(&self.claims, &issuer)?, UserProfile::of(&self.claims, &issuer, version)?);
         let payload = self.claims.to_string().into_boxed_str();
-        Ok(EndUser { name, profile, payload, expires_ms, issuer, key, parties: self.parties.clone() })
+        Ok(EndUser {
+            name,
+            profile,
+            payload,
+            expires_ms,
+            issuer,
+            key,
+            parties: self.parties.clone(),
+            version,
+        })
     }
 }

@@ -36,14 +36,12 @@ fn limits_and_requirements_of_an_operator_need_a_decision() {
 }
 
 #[test]
-fn a_claim_that_users_write_is_refused_and_one_that_they_may_write_gets_a_warning() {
+fn a_claim_that_users_write_or_may_write_is_refused() {
     let (node, checkout) = (Node::temporary(&[]), Checkout::new());
     checkout.edit(r#"roles = ["customer"]"#, &STAFF.replace("o.rol", "user_metadata.role"));
     checkout.deploy(&node, "").failed(2, &["issuers.login", "`user_metadata.role`", "app_metadata"]);
     checkout.edit("user_metadata.role", "nickname");
-    let deployed = checkout.deploy(&node, "");
-    deployed.ok();
-    assert_has(&deployed.stderr, &["warning", "`nickname`"]);
+    checkout.deploy(&node, "").failed(2, &["`nickname`", "nickname_verified=true,missing"]);
 }
 
 #[test]

@@ -142,24 +142,25 @@ fn the_machine_of_another_application_is_not_rehearsed_without_consent() {
 }
 
 #[test]
-fn a_renamed_machine_is_pointed_out() {
+fn a_renamed_machine_starts_empty_only_on_request() {
     let (node, checkout) = (Node::temporary(&[]), Checkout::new());
     let file = "[machines.shop]\npath = \"shop\"\n[machines.kv]\nmodule = \"builtin:kv\"";
     checkout.write("statehouse.toml", file);
     checkout.deploy(&node, "").ok();
-    let warning = "store starts empty, and the same project runs as the machine shop";
+    let refusal = "store would start empty, and the same project runs as the machine shop";
     checkout.write("statehouse.toml", "[machines.store]\npath = \"shop\"");
-    assert_has(&checkout.deploy(&node, "--dry-run").stderr, &[warning]);
+    assert_stopped(checkout.deploy(&node, "--dry-run"), &[refusal]);
 
     checkout.write("statehouse.toml", &file.replace(".shop", ".store"));
     assert_stopped(
         checkout.deploy(&node, ""),
-        &[warning, "kv is a part of the application shop", "`application = "],
+        &[refusal, "kv is a part of the application shop", "`application = "],
     );
     checkout.edit("[machines.store]", "application = \"shop\"\n[machines.store]");
-    let done = checkout.deploy(&node, "");
+    assert_stopped(checkout.deploy(&node, ""), &[refusal, "--accept-data-loss"]);
+    let done = checkout.deploy(&node, "--accept-data-loss");
     assert!(done.ok().ends_with("deployed"));
-    assert_has(&done.stderr, &[warning, "the machine shop has left the file"]);
+    assert_has(&done.stderr, &["the machine shop has left the file"]);
     assert_eq!(records(&node)[0]["machines"], json!(["kv", "store"]));
 }
 

@@ -91,15 +91,26 @@ fn a_site_selects_its_environment_and_its_pages_reach_no_other() {
     assert!(!follow(&node, "localhost", "desk").contains("elsewhere.example"));
     assert_has(&follow(&node, "localhost", "desk@test"), &["in another environment"]);
 
-    checkout.edit("path = 'web'", "path = 'web'\nhosts = 'real.example'");
-    checkout.deploy(&node, "").ok();
-    // An open tab at a former host of the environment.
-    assert_eq!(note(&node.public, "desk", &["host: former.example", SAME_ORIGIN]), "403 []");
-    // A site without hosts selects its environment only for its own pages.
+    // The hosts stay with their environment without its site, and then without its machine.
+    let former = [&[test_host, SAME_ORIGIN][..], &[test_host], &[test_origin]];
+    run(&node, "application unbind site web@test").ok();
+    for headers in former {
+        assert_eq!(note(&node.public, "desk", headers), "desk@test", "{headers:?}");
+    }
+    assert_eq!(send(&node.public, "GET /", &[test_host], "").status, 404);
+    run(&node, "machine delete desk@test --yes").ok();
+    for headers in former {
+        assert_eq!(send(&node.public, "POST /v1/machines/desk/note", headers, r#"{"text":"x"}"#).status, 404);
+    }
+
     checkout.edit("['test.example', '127.0.0.2']", "[]");
+    checkout.deploy(&node, "--env test").failed(2, &["the list is empty"]);
+    checkout.edit("hosts = []", "hosts = 'other.example'");
+    checkout.edit("path = 'web'", "path = 'web'\nhosts = ['real.example', 'test.example']");
+    checkout.deploy(&node, "").ok();
     checkout.deploy(&node, "--env test").ok();
-    assert_eq!(note(&node.public, "desk", &["host: any.example", SAME_ORIGIN]), "desk@test");
-    assert_eq!(note(&node.public, "desk", &["host: api.example"]), "desk");
+    assert_eq!(note(&node.public, "desk", &[test_host, SAME_ORIGIN]), "desk");
+    assert_eq!(note(&node.public, "desk", &["host: unknown.example", SAME_ORIGIN]), "403 []");
 }
 
 #[test]

@@ -59,12 +59,25 @@ fn a_schedule_waits_for_a_paused_outbox_and_outlives_crashes_and_refusals() {
     run(&node, "outbox resume desk").ok();
     assert_each_second_once(&await_ticks(&node));
 
+    // Occurrences that crash are kept, and run later as the schedule's user.
+    run(&node, "call desk set-mode crash").ok();
+    SOON.until("one has failed", || run(&node, "outbox list desk --failed").ok().contains("schedule:tick"));
+    run(&node, "call desk set-mode work").ok();
+    await_ticks(&node);
+    run(&node, "outbox retry desk --all").ok();
+    SOON.until("no occurrence is missing", || {
+        let mut ticks = await_ticks(&node);
+        ticks.sort_unstable();
+        ticks.windows(2).all(|pair| pair[1] == pair[0] + 1)
+    });
+
+    let before = await_ticks(&node).len();
     for (mode, problem) in [("crash", "`tick` crashed"), ("refuse", "`tick` was refused")] {
         run(&node, &format!("call desk set-mode {mode}")).ok();
         SOON.every_ms(300).until("doctor reports it", || run(&node, "doctor").text().contains(problem));
     }
     run(&node, "call desk set-mode work").ok();
-    assert!(await_ticks(&node).is_sorted_by(|a, b| a < b));
+    assert!(await_ticks(&node)[before..].is_sorted_by(|a, b| a < b));
     SOON.until("doctor is content", || !run(&node, "doctor").text().contains("schedule tick"));
 
     checkout.edit("'* * ", "'*/2 * ");

@@ -147,7 +147,7 @@ fn environments_have_their_own_hosts_and_a_deployment_repairs_changed_chunks() {
     assert_eq!(checkout.steps(&node, "--env bare"), "create machine desk@bare");
     checkout.deploy(&node, "--env test").failed(2, &["site.hosts"]);
     checkout.edit("[env.test]", "[env.test]\nsite.fallback = false\nsite.hosts = []");
-    assert_stopped(checkout.deploy(&node, "--env test"), &["the site web serves the same hosts"]);
+    checkout.deploy(&node, "--env test").failed(2, &["site.hosts", "the list is empty"]);
     checkout.edit("[]", "['test.example']");
     checkout.deploy(&node, "--env test").ok();
     assert_eq!(get(&node, "/", &["host: Test.example:443"]).ok(), "/assets/2.js");

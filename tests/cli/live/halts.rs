@@ -5,7 +5,7 @@ use statehouse::Error;
 use super::stream::Subscriber;
 use crate::harness::process::{Node, write_file};
 use crate::harness::wait::SOON;
-use crate::replication::memory::{SLACK_BYTES, large, limit_memory};
+use crate::replication::memory::{SLACK_BYTES, error_of, large, limit_memory};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_halt_ends_no_subscription_for_good() {
@@ -14,7 +14,8 @@ async fn a_halt_ends_no_subscription_for_good() {
     let node = node.with_machine("m", &module);
     let mut subscriber = Subscriber::new("m", &["a"]).at(&node).await;
     limit_memory(&node, Some(SLACK_BYTES));
-    node.run(["apply", "m", "x"]).failed(1, &["cannot allocate memory"]);
+    let error = error_of(&node, "m").await;
+    assert!(error.contains("cannot allocate memory"), "{error}");
     let ended = subscriber.end().await;
     let refused = Subscriber::new("m", &["a"]).open(&node.client).await.err();
     assert!(matches!(ended, Error::Unavailable(_)), "{ended:?}");

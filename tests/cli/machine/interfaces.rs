@@ -51,7 +51,8 @@ fn notes_with(directory: &TempDir, name: &str, wit: &str) -> String {
 fn node_with_notes(directory: &TempDir) -> (Node, String) {
     let node = Node::serve(&directory.path().join("data"), &[]);
     let first = notes_with(directory, "first.wasm", FIRST);
-    node.run(["machine", "create", "notes", "--module", &first, "--replicas", "1", "--init", "1 x=y"]).ok();
+    node.run(["machine", "create", "notes", "--module", &first, "--replicas", "1", "--init", "1 text=x=y"])
+        .ok();
     (node, first)
 }
 
@@ -151,7 +152,7 @@ fn the_interface_follows_upgrades_also_on_a_node_without_the_module() {
     let second = notes_with(&directory, "second.wasm", SECOND);
     node.run(["machine", "upgrade", "notes", "--module", &second, "--argument", "true", "--force"]).ok();
     assert_eq!(other.run(describe).ok(), SECOND);
-    other.run(["call", "notes", "keep", "1", "a=b"]).failed(2, &["unknown function `keep`"]);
+    other.run(["call", "notes", "keep", "1", "text=a=b"]).failed(2, &["unknown function `keep`"]);
     node.run(["machine", "upgrade", "notes", "--module", &component("notes"), "--force"]).ok();
     other.run(describe).failed(1, &["has no interface", "statehouse apply"]);
     node.run(["machine", "upgrade", "notes", "--module", &first]).ok();
@@ -173,7 +174,7 @@ fn an_upgrade_that_would_break_clients_is_refused_with_each_change() {
     assert_eq!(node.run(["machine", "describe", "notes"]).ok(), FIRST);
 
     let check = |new: &str, old: &str| {
-        node.run(["module", "check", new, "--against", old, "--count", "5", "--init", "1 x=y"])
+        node.run(["module", "check", new, "--against", old, "--count", "5", "--init", "1 text=x=y"])
     };
     let former = notes_with(&directory, "former.wasm", FIRST);
     check(&breaking, &former).failed(1, &changes);
@@ -213,7 +214,7 @@ fn any_right_on_a_machine_shows_its_interface() {
     let watcher = add(&node, &root, "watcher", &[&["watch", "--machine", "notes"]]);
     let writer = add(&node, &root, "writer", &[&["command", "--machine", "notes"]]);
     let owner = add(&node, &root, "owner", &[&["manage", "--machine", "own"]]);
-    let (describe, keep) = (["machine", "describe", "notes"], ["call", "notes", "keep", "1", "a=b"]);
+    let (describe, keep) = (["machine", "describe", "notes"], ["call", "notes", "keep", "1", "text=a=b"]);
     assert_eq!(run_as(&node, &watcher, &describe).ok(), FIRST);
     run_as(&node, &watcher, &keep).failed(1, &["watcher", "notes"]);
     run_as(&node, &writer, &keep).ok();

@@ -49,7 +49,7 @@ fn arguments_come_from_files_and_json_is_printed_intact() {
         let mut balance = node.command(["call", "bank", "balance", "--file", "account=-"]);
         assert_eq!(run_with(&mut balance, format!("{word}\r\n").as_bytes()).ok(), "7");
     }
-    assert!(node.run(["call", "bank", "balance", "acount=A"]).stderr.contains("`acount` is no parameter"));
+    node.run(["call", "bank", "balance", "acount=A"]).failed(2, &["unknown argument `acount`"]);
     node.run(["call", "bank", "transfer", "\"x\"", "B", "1"]).failed(1, &[r#"{"unknown-account":"\"x\""}"#]);
 }
 

@@ -16,7 +16,7 @@ pub fn import_lots(node: &Node, keys: std::ops::Range<u64>) -> Result<(), String
         "key,title,seller,code,price,ends,open,listed,token,tags\n{}",
         String::from_iter(keys.map(line))
     );
-    let done = run_with(&mut node.command(["table", "import", "shop", "lots"]), csv.as_bytes());
+    let done = run_with(&mut node.command(["table", "import", "shop", "lots", "--update"]), csv.as_bytes());
     if done.code == 0 { Ok(()) } else { Err(done.stderr) }
 }
 

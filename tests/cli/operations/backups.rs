@@ -175,14 +175,16 @@ fn a_node_archives_its_log_and_any_moment_can_be_restored() {
     WAIT.until("the new machines are saved", || {
         node.run(["restore", &location, "--machine", "notes", "--as", "probe"]).code == 0
     });
-    let index = node.run(["apply", "sum", "1", "--json"]).json()["index"].as_u64().unwrap();
+    // With a key, each command is one entry of the log.
+    let add = |number| node.run(["apply", "sum", number, "--json", "--idempotency-key", number]).json();
+    let index = add("1")["index"].as_u64().unwrap();
     node.run(["apply", "notes", "milk=good"]).ok();
-    node.run(["apply", "sum", "10"]).ok();
+    add("10");
     let moment =
         statehouse::backup::timestamp(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64 + 20);
     std::thread::sleep(Duration::from_millis(100));
     node.run(["apply", "notes", "milk=sour"]).ok();
-    node.run(["apply", "sum", "100"]).ok();
+    add("100");
 
     let to_index = |name, index: u64| {
         node.run(["restore", &location, "--machine", "sum", "--as", name, "--to-index", &index.to_string()])

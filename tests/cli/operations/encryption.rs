@@ -150,7 +150,10 @@ fn a_key_is_read_as_tools_write_it_and_never_shown() {
     let location = root.path().to_str().unwrap();
     let listed = |text: &str| list(location, &write_file(root.path(), "key", text));
     let id = listed(&"ff".repeat(32)).json()["given_key"].take();
-    for text in [format!("\u{feff}{}\r\n", "FF".repeat(32)), format!("{}8=\n", "/".repeat(42))] {
+    let (wrapped, for_urls) = (format!("{}\nffff\n", "ff".repeat(30)), format!("{}8", "_".repeat(42)));
+    for text in
+        [format!("\u{feff}{}\r\n", "FF".repeat(32)), format!("{}8=\n", "/".repeat(42)), wrapped, for_urls]
+    {
         assert_eq!(listed(&text).json()["given_key"], id);
     }
     for text in ["", "hunter2", &"ab".repeat(16)] {

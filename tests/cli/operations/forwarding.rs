@@ -15,7 +15,9 @@ fn a_node_without_a_replica_remembers_the_leader_and_follows_a_change() {
     for leader in ["b", "a", "b"] {
         lead(&a, "sum", leader);
         let before = metric(&c, "requests_forwarded_total");
-        (0..10).for_each(|_| _ = c.run(["apply", "sum", "1"]).ok());
+        for number in 0..10 {
+            c.run(["apply", "sum", "1", "--idempotency-key", &format!("{before}-{number}")]).ok();
+        }
         // By way of the other replica, each command would be forwarded twice.
         let forwarded = metric(&c, "requests_forwarded_total") - before;
         assert!((10..20).contains(&forwarded), "{forwarded} forwarded to {leader}");

@@ -25,7 +25,7 @@ mod outvoted;
 mod previews;
 mod recovery;
 mod resident_backups;
-mod standby;
+pub mod standby;
 mod supervisors;
 
 use std::path::Path;

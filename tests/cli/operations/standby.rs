@@ -17,17 +17,22 @@ fn first_cluster(root: &Path, name: &str, location: &str, options: &[&str]) -> N
     node
 }
 
+pub fn start_standby(root: &Path, location: &str) -> Node {
+    start(root, "standby", &["--follow", location])
+}
+
 pub(super) fn standing(standby: &Node) -> Value {
     standby.run(["status", "--json"]).json()["standby"].take()
 }
 
 /// Waits until a standby says that it has all commands that were acknowledged before the call.
 #[track_caller]
-pub(super) fn wait_current(standby: &Node) {
-    let now = statehouse::backup::timestamp(Clock::start().now().wall_ms);
+pub fn wait_current(standby: &Node) {
+    // The status has whole seconds.
+    let now = statehouse::backup::timestamp(Clock::start().now().wall_ms)[..19].to_owned();
     WAIT.until_ok("the standby has caught up", || {
         let shown = standing(standby);
-        let is_current = shown["complete_until"].as_str().is_some_and(|until| *until > *now);
+        let is_current = shown["complete_until"].as_str().is_some_and(|until| until[..19] > *now);
         is_current.then_some(()).ok_or(shown.to_string())
     });
 }
@@ -362,8 +367,10 @@ fn a_standby_is_ready_once_it_has_data_and_reports_a_location_that_it_could_not_
     let get = ["kv", "get", "a", "--consistency=local", "--endpoints", &client];
     WAIT.until("it has the log too", || offline(&get).text() == "1");
 
-    let done = doctor();
-    assert!(done.code == 1 && done.text().contains("after a promotion, backups would fail"), "{done:?}");
+    WAIT.until("the location is probed", || {
+        doctor().text().contains("after a promotion, backups would fail")
+    });
+    assert_eq!(doctor().code, 1);
     fs::remove_file(format!("{own}/locks")).unwrap();
     WAIT.until("doctor is content", || doctor().code == 0);
 }

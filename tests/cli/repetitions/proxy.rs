@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::harness::process::Process;
+use crate::harness::process::{Node, Process, component, run_with};
 use crate::harness::wait::Wait;
 
 /// The type and the flag of the HTTP/2 frame that ends a gRPC response.
@@ -55,5 +55,30 @@ fn pass_responses(mut node: TcpStream, mut client: TcpStream, left: &AtomicI64) 
             return Ok(());
         }
         client.write_all(&frame)?;
+    }
+}
+
+#[test]
+fn apply_runs_once_whichever_response_is_lost() {
+    let node = Node::temporary(&[]).with_machine("sum", &component("counter"));
+    for response in 1..=3 {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let (mut command, address) = (node.command(["apply", "sum", "1"]), node.client.clone());
+        command.env("STATEHOUSE_ENDPOINTS", listener.local_addr().unwrap().to_string());
+        thread::spawn(move || {
+            for (number, client) in listener.incoming().flatten().enumerate() {
+                let left = Arc::new(AtomicI64::new(if number == 0 { response } else { i64::MAX }));
+                connect(client.try_clone().unwrap(), TcpStream::connect(&address).unwrap(), left.clone())
+                    .unwrap();
+                if number == 0 {
+                    // The other owner of the count ends with the lost response, or with the command.
+                    while Arc::strong_count(&left) > 1 {
+                        thread::sleep(Duration::from_millis(5));
+                    }
+                    client.shutdown(Shutdown::Both).ok();
+                }
+            }
+        });
+        assert_eq!(run_with(&mut command, b"").ok(), response.to_string());
     }
 }

@@ -28,6 +28,12 @@ pub fn large() -> Vec<u8> {
     stored(&guest_text("", apply, "(call $ok)"))
 }
 
+/// The error of a command that is sent only once.
+pub async fn error_of(node: &Node, machine: &str) -> String {
+    let client = statehouse::Client::new([&node.client]).unwrap();
+    client.apply(machine, "x").await.unwrap_err().to_string()
+}
+
 #[test]
 fn a_node_without_memory_for_a_command_leaves_it_to_the_others_and_catches_up() {
     let three = ThreeNodes::start();
@@ -36,14 +42,10 @@ fn a_node_without_memory_for_a_command_leaves_it_to_the_others_and_catches_up() 
     wait_for_replicas(three.node(1), "large");
     three.node(1).run(["apply", "large", "first"]).ok();
 
-    for (short, is_leader) in [(2, false), (0, true)] {
+    for short in [2, 0] {
         lead(three.node(1), "large", "n0");
         limit_memory(three.node(short), Some(SLACK_BYTES));
-        let first = three.node(1).run(["apply", "large", "second"]);
-        match is_leader {
-            true => first.failed(1, &["other replicas may apply it", "cannot allocate memory"]),
-            false => drop(first.ok()),
-        }
+        three.node(1).run(["apply", "large", "second", "--timeout=60"]).ok();
         let is_served = || three.node(1).run(["apply", "large", "third"]).code == 0;
         Wait::up_to(Duration::from_secs(60)).until("the other nodes serve the machine", is_served);
         let verified = three.node(1).run(["machine", "verify", "large"]);
@@ -59,7 +61,8 @@ fn a_node_without_memory_for_a_command_leaves_it_to_the_others_and_catches_up() 
 
     // If no node has the memory, all go on once they have it.
     (0..3).for_each(|number| limit_memory(three.node(number), Some(SLACK_BYTES)));
-    three.node(1).run(["apply", "large", "fourth"]).failed(1, &["cannot allocate memory"]);
+    let error = tokio::runtime::Runtime::new().unwrap().block_on(error_of(three.node(1), "large"));
+    assert!(error.contains("cannot allocate memory"), "{error}");
     (0..3).for_each(|number| limit_memory(three.node(number), None));
     wait_for_replicas(three.node(1), "large");
     three.node(1).run(["apply", "large", "fifth"]).ok();

@@ -63,7 +63,9 @@ fn the_log_records_changes_and_denials_with_their_users() {
     let expected = [
         created,
         machine("Commands/Apply", "Ok"),
+        machine("Sessions/Open", "Ok"),
         machine("Commands/Apply", "Refused"),
+        machine("Sessions/Close", "Ok"),
         json!({ "method": users, "details": enabled, "outcome": "Ok" }),
         login("Unauthenticated"),
         login("Ok"),

@@ -131,3 +131,26 @@ fn a_command_for_the_wrong_kind_of_user_names_the_right_command() {
     }
     assert_eq!(shop.run("user bans --json").json(), json!([]));
 }
+
+#[test]
+#[ignore = "waits for 21 minutes: `make test-erasure`"]
+fn the_arguments_of_an_erased_user_leave_the_files_of_the_log() {
+    let (shop, [ann, _]) = shop();
+    ask(&shop.node, &ann, "POST remind", r#"{"text":"pw-4711-secret"}"#).ok();
+    let files = || {
+        let mut search = std::process::Command::new("grep");
+        search.args(["-rl", "pw-4711-secret"]).arg(shop.node.directory());
+        Vec::from_iter(
+            String::from_utf8(search.output().unwrap().stdout)
+                .unwrap()
+                .lines()
+                .filter(|file| file.contains("/log/"))
+                .map(String::from),
+        )
+    };
+    assert!(!files().is_empty());
+    shop.run("user erase shop:ann --yes --drop-timers").ok();
+    // After a start, the first two passes over the log are ten minutes apart.
+    let wait = crate::harness::wait::Wait::up_to(std::time::Duration::from_secs(23 * 60)).every_ms(10_000);
+    wait.until("no file of the log has the argument", || files().is_empty());
+}

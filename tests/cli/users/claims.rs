@@ -23,7 +23,7 @@ fn conditions_admit_tokens_and_give_roles() {
     for (condition, claim, good, bad) in [
         ("hd=a.test,b.test", "hd", json!("b.test"), json!("ab.test")),
         ("repository=acme/*", "repository", json!("acme/shop"), json!("acme2/shop")),
-        ("sub=ann and email=*@a.test", "email", json!("x@a.test"), json!("x@a.test.org")),
+        ("sub=ann and alias=*@a.test", "alias", json!("x@a.test"), json!("x@a.test.org")),
         ("is_anonymous=false", "is_anonymous", json!(false), json!(true)),
         ("firebase.sign_in_provider!=anonymous", "firebase", firebase("password"), firebase("anonymous")),
         ("https://a.test/app.level=3", "https://a.test/app", json!({ "level": 3 }), json!({ "level": 30 })),

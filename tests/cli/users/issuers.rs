@@ -100,7 +100,7 @@ fn a_new_key_works_at_the_first_attempt_and_a_withdrawn_one_ends_its_streams() {
 #[test]
 fn issuers_outlast_a_restart_a_restore_and_a_recovery_while_the_provider_is_down() {
     let (shop, files) = (Shop::on(Node::temporary(&[])), directory());
-    shop.run("issuer set shop --limit command-rate=70 --require email=*").ok();
+    shop.run("issuer set shop --limit command-rate=70 --require sub=*").ok();
     shop.add_issuer(&format!("gone {} --audience gone", shop.provider.url)).ok();
     shop.run("issuer remove gone").ok();
     let keys = write_file(files.path(), "keys.json", key_set(&[7]));

@@ -63,10 +63,12 @@ fn an_unverified_address_gives_no_role_unless_the_condition_tests_its_flag() {
     let set = |rule: &str| shop.run_with("issuer set shop --role customer --role", rule).ok().to_owned();
     let claims = |flag: Value| json!({ "email": "x@a.test", "email_verified": flag });
     set("staff if email=*@a.test");
-    for flag in [json!(true), Value::Null] {
-        assert_eq!(shop.sign_in(&claims(flag)).json()["roles"], json!(["customer", "staff"]));
-    }
+    assert_eq!(shop.sign_in(&claims(json!(true))).json()["roles"], json!(["customer", "staff"]));
     assert_no_staff(&shop, &claims(json!(false)), &["\"staff\"", "`email` is not verified"]);
+    let unflagged = json!({ "email": "x@a.test" });
+    assert_no_staff(&shop, &unflagged, &["\"staff\"", "`email`"]);
+    set("staff if email=*@a.test and email_verified=true,missing");
+    assert_eq!(shop.sign_in(&unflagged).json()["roles"], json!(["customer", "staff"]));
     set("staff if email=*@a.test and email_verified=*");
     assert_no_staff(&shop, &claims(json!("false")), &[]);
     set("staff if email=*@a.test and email_verified!=false");
@@ -106,7 +108,7 @@ fn a_pending_session_is_refused() {
 }
 
 #[test]
-fn the_command_line_refuses_claims_that_users_write_and_warns_of_those_that_they_may_write() {
+fn the_command_line_refuses_claims_that_users_may_write() {
     let shop = shop_with_staff();
     for claim in ["user_metadata.role", "https://a.test/user_metadata.role", "unsafe_metadata.role"] {
         for (option, value) in [
@@ -126,7 +128,7 @@ fn the_command_line_refuses_claims_that_users_write_and_warns_of_those_that_they
     assert_eq!(warnings("issuer set shop --claim user_metadata.name --require app_metadata.role=a"), "");
     assert_eq!(warnings("issuer set shop --require email=*@a.test"), "");
     for claim in ["preferred_username", "custom:role"] {
-        assert_has(&warnings(&format!("issuer set shop --require {claim}=a")), &["warning", claim]);
+        shop.run(&format!("issuer set shop --require {claim}=a")).failed(2, &[claim]);
     }
     let url = &shop.provider.url;
     let tenants = format!("work {url}/{{tenantid}} --audience app --keys-url {url}/keys --user-claim email");

@@ -190,7 +190,7 @@ fn import(system: &mut System, traffic: &Traffic) -> String {
         text += &format!("{id},imported,s2,i{id},1,{ENDS}\n");
         traffic.lots.lock().insert(id, ("s2".into(), format!("i{id}")));
     }
-    format!("table import {MACHINE} lots {}", write_file(&system.directory, "lots.csv", text))
+    format!("table import {MACHINE} lots --update {}", write_file(&system.directory, "lots.csv", text))
 }
 
 /// Runs a command beside the writers. It may fail only if the leader is killed meanwhile.

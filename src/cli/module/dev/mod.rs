@@ -118,7 +118,7 @@ impl Develop {
         let workspace = &Workspace::open(&root)?;
 
         let mut signals = Signals::catch()?;
-        let service = self.start_node(workspace, &application.origins).await?;
+        let service = self.start_node(workspace, &application).await?;
         let (node, addresses) = (service.node.clone(), service.addresses.clone());
         node.use_local_compiler(compiler.clone());
         let context = DevContext {
@@ -153,7 +153,7 @@ impl Develop {
         self.watch.iter().chain(&self.commands).map(resolve).collect()
     }
 
-    async fn start_node(&self, workspace: &Workspace, origins: &[String]) -> anyhow::Result<Daemon> {
+    async fn start_node(&self, workspace: &Workspace, application: &Application) -> anyhow::Result<Daemon> {
         let (client, http) = (self.client.clone(), Some(self.http.clone()));
         let listen = Listen { client, peer: None, http, ..Listen::default() };
         let server = Server::bind(&listen).await.map_err(|why| {
@@ -162,7 +162,7 @@ impl Develop {
             )
         })?;
         let mut access = self.access.clone();
-        access.http_origins.extend_from_slice(origins);
+        access.http_origins.extend_from_slice(&application.origins);
         let server = access.apply(server, &[])?;
         // Only now, so that a mistake in the arguments does not cost the state.
         if self.fresh {
@@ -176,7 +176,7 @@ impl Develop {
         config.disk_reserve_bytes = 0;
         lifecycle::start(
             config,
-            server.with_dev_login(&workspace.data()),
+            server.with_dev_login(&workspace.data(), application.development_issuers()),
             &listen,
             lifecycle::development_options(None).with_limits(file.limits),
             None,

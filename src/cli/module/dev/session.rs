@@ -126,8 +126,8 @@ impl<'a> DevSession<'a> {
         access.check_functions(&interfaces)?;
         self.application.bindings.check_commands(&interfaces)?;
         let refusals = self.configure_access(true).await?;
-        if !access.issuers.is_empty() || access.anonymous.is_some() {
-            self.context.node.set_development_users(&access.issuers)?;
+        if let Some(issuers) = self.application.development_issuers() {
+            self.context.node.set_development_users(issuers)?;
         }
         anyhow::ensure!(refusals.is_empty(), "{}", refusals.join("\n"));
         Ok(())

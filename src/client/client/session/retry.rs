@@ -112,7 +112,8 @@ impl Retry {
         }
         match fate(&why) {
             Certainty::Final => return Err(self.final_error(request, why)),
-            Certainty::Unknown => self.doubt = Some(why.clone()),
+            // The first doubt usually names the cause, and later ones only its effects.
+            Certainty::Unknown => drop(self.doubt.get_or_insert_with(|| why.clone())),
             Certainty::NotDone => self.rejection = Some(why.clone()),
         }
         let pause = doubled(FIRST_PAUSE, self.failed, PAUSE_MAX);
@@ -153,8 +154,9 @@ impl Retry {
     /// The error if the time runs out during an attempt.
     pub fn late_under_way(&self, request: &str) -> Error {
         let timeout_ms = self.timeout.as_millis();
+        let doubt = self.doubt.as_ref().map(|doubt| format!(": {doubt}")).unwrap_or_default();
         Error::DeadlineExceeded(format!(
-            "{request} had no answer within {timeout_ms} ms: whether it was done is unknown{}",
+            "{request} had no answer within {timeout_ms} ms: whether it was done is unknown{doubt}{}",
             self.rejection()
         ))
     }

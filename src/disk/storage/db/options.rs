@@ -93,7 +93,7 @@ pub(super) fn log_options(sizes: DbOptions) -> Options {
     options.set_block_based_table_factory(&block_options(&Cache::new_lru_cache(sizes.block_cache_bytes)));
     // A sync takes half as long if the writes went to blocks of an old file, because there is no new file
     // size to record.
-    options.set_recycle_log_file_num(4);
+    options.set_recycle_log_file_num(super::RECYCLED_FILES_MAX);
     // Starts writing unsynced data to the disk early.
     options.set_wal_bytes_per_sync(1 << 20);
     options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);

@@ -13,11 +13,12 @@ use parking_lot::Mutex;
 
 use super::LogDb;
 use super::sync_times::{DiskSpeed, SyncTimes};
-use super::writer::{LogCommand, LogWriter};
+use super::writer::{LAID_OUT_FILES, LogCommand, LogWriter};
 use crate::channel::{self, Receiver, Sender};
 use crate::entry::LogWrite;
 use crate::error::Fault;
 use crate::id::GroupId;
+use crate::storage::db::RECYCLED_FILES_MAX;
 use crate::storage::db::{Db, FamilyName};
 
 /// How long the thread waits when nothing is queued. Any request wakes it earlier.
@@ -116,6 +117,15 @@ impl LogQueue {
         self.db.compact_deleted(FamilyName::DEFAULT)
     }
 
+    /// Removes truncated entries from all files, however few they are. Blocks while it compacts. The files of
+    /// the write-ahead log are kept for reuse, so the log's thread then overwrites them.
+    #[doc(hidden)]
+    pub fn wipe_deleted(&self) -> Result<(), Fault> {
+        self.db.flush(&[FamilyName::DEFAULT])?;
+        self.db.compact_deleted(FamilyName::DEFAULT)?;
+        self.sender.send(LogCommand::LayOut(RECYCLED_FILES_MAX + 2)).map_err(|_| self.closed())
+    }
+
     /// Queues `writes`. The queue is bounded by its users: a Raft group has a bounded number of entries in
     /// flight.
     pub fn write(&self, writes: Vec<LogWrite>) -> Result<(), Fault> {
@@ -161,7 +171,7 @@ impl LogQueue {
     /// nothing if the disk is nearly full.
     pub fn preallocate(&self) {
         // If this fails, the log is closed, and there will be no later writes.
-        let _ = self.sender.send(LogCommand::LayOut);
+        let _ = self.sender.send(LogCommand::LayOut(LAID_OUT_FILES));
     }
 
     #[doc(hidden)]

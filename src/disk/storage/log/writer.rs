@@ -27,7 +27,7 @@ const UNMARKED_MAX: u32 = 16;
 const SINGLE_DELETIONS_MAX: u64 = 16;
 
 /// Files of the write-ahead log that are preallocated: the one in use and the next.
-const LAID_OUT_FILES: usize = 2;
+pub(super) const LAID_OUT_FILES: usize = 2;
 /// Free disk space that preallocation requires, as a multiple of what it writes: it only saves time later.
 const FREE_TIMES_MIN: u64 = 16;
 /// Preallocation writes portions of this size, so that a write never waits long for one.
@@ -38,7 +38,7 @@ const FAST_SYNC_NS_MAX: u64 = 1_000_000;
 
 pub(super) enum LogCommand {
     Write(Vec<LogWrite>),
-    LayOut,
+    LayOut(usize),
     /// Syncs the log although it has not changed, to measure the disk.
     Probe,
     /// Only wakes the log thread.
@@ -143,7 +143,7 @@ impl LogWriter {
                 LogCommand::Write(writes) => {
                     writes.into_iter().for_each(|write| self.backlog.push(write, now_ns));
                 }
-                LogCommand::LayOut => self.begin_laying_out(),
+                LogCommand::LayOut(files) => self.begin_laying_out(files),
                 LogCommand::Probe => self.probe()?,
                 LogCommand::Wake => {}
                 LogCommand::Stop => self.is_open = false,
@@ -180,8 +180,8 @@ impl LogWriter {
         self.write(Gathered { changes, durability: Durability::Synced, done: Vec::new() })
     }
 
-    fn begin_laying_out(&mut self) {
-        let portions = LAID_OUT_FILES * self.file_portions;
+    fn begin_laying_out(&mut self, files: usize) {
+        let portions = files * self.file_portions;
         let free_bytes_min = (portions * PORTION_BYTES) as u64 * FREE_TIMES_MIN;
         if self.db.free_bytes().is_some_and(|free_bytes| free_bytes >= free_bytes_min) {
             self.portions_left = portions;

@@ -53,6 +53,7 @@ use super::{ServiceContext, audit, refused};
 use crate::access::Right;
 use crate::error::Error;
 use crate::node::Node;
+use crate::oidc;
 
 const NOT_PUBLIC: &str = "the public port serves only the calls of end users: use the address of `--http`";
 
@@ -94,6 +95,12 @@ pub fn admit_call(
     let admitted = match node.ready() {
         // While a node starts, its copy of the catalog may be from before users were enabled.
         Err(Error::Unavailable(why)) if method.need.is_for_changes() => Err(Refusal::Starting(why)),
+        // That copy may also lack the caller's issuer, and a stream would keep the caller as anonymous.
+        Err(Error::Unavailable(why))
+            if method.need == Need::OfCalls && token(headers).is_some_and(oidc::is_foreign) =>
+        {
+            Err(Refusal::Starting(why))
+        }
         _ if !is_checked || method.need == Need::Nothing => Ok(Caller::Anonymous),
         _ if method.need == Need::OfCalls => identify(node, headers, client).map(|it| it.or_visitor(sender)),
         _ => identify(node, headers, client),

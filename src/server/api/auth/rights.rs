@@ -68,7 +68,16 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
         &[
             (
                 Need::OfMachine,
-                &["Configure", "SeedRandom", "Isolate", "ShareInstances", "Upgrade", "UpgradeFrom", "Delete"],
+                &[
+                    "Configure",
+                    "SeedRandom",
+                    "SkipRevisions",
+                    "Isolate",
+                    "ShareInstances",
+                    "Upgrade",
+                    "UpgradeFrom",
+                    "Delete",
+                ],
                 &["List", "Get", "Verify", "Replicas"],
             ),
             // A preview lists keys, so the audit log has it as it has a change.

@@ -361,6 +361,17 @@ impl Machines for GrpcServices {
         Ok(Response::new(v1::SeedRandomResponse { index: index.0 }))
     }
 
+    async fn skip_revisions(
+        &self,
+        request: Request<v1::SkipRevisionsRequest>,
+    ) -> GrpcResult<v1::SkipRevisionsResponse> {
+        let caller = Caller::of(request.extensions());
+        let v1::SkipRevisionsRequest { name } = request.into_inner();
+        caller.check(&self.0.node, Right::Manage, &name)?;
+        caller.through(&self.0.node).skip_revisions(&name).await.map_err(refused)?;
+        Ok(Response::new(v1::SkipRevisionsResponse {}))
+    }
+
     async fn isolate(
         &self,
         request: Request<v1::IsolateMachineRequest>,

@@ -5,6 +5,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
 
 use super::style::{Restyler, is_misspelled, shown, styled};
 use crate::access::v1::JsonStyle;
@@ -90,6 +91,7 @@ impl<'f> RouteArguments<'f> {
         }
 
         for (parameter, words) in self.function.parameters.iter().zip(grouped) {
+            let words = self.split_list(&parameter.ty, words);
             let value = words_value(&parameter.ty, &words, is_form)
                 .map_err(|why| format!("{}: {why}", self.name_of(parameter)))?;
             value.map_or(Ok(()), |json| self.add(parameter, &json))?;
@@ -101,6 +103,28 @@ impl<'f> RouteArguments<'f> {
             }
         }
         Ok(())
+    }
+
+    /// Separates the elements of a list at commas, if the API's style says so.
+    fn split_list<'w>(&self, ty: &Type, words: Vec<&'w str>) -> Vec<&'w str> {
+        if self.restyler.style.has_comma_lists && matches!(without_option(ty), Type::List(_)) {
+            return words.into_iter().flat_map(|word| word.split_terminator(',')).collect();
+        }
+        words
+    }
+
+    /// Gives the parameter `name` the paths of the members of a JSON body that are `null`. A form has none.
+    pub fn add_cleared(&mut self, name: &str, body: &[u8]) -> Result<(), String> {
+        let parameter = parameter_of(self.function, self.restyler.style, name)?;
+        let mut paths = Vec::new();
+        find_nulls(&serde_json::from_str(json_text(body)?).unwrap_or_default(), "", &mut paths);
+        let position = self.function.parameters.iter().position(|it| it.name == parameter.name);
+        let slot = &mut self.values[position.expect("it is a parameter of the function")];
+        // A form has given it the empty list.
+        match slot.replace(Value::from(paths).to_string()).filter(|given| given != "[]") {
+            Some(_) => Err(format!("the route sets `{name}` itself: to clear a member, send it as `null`")),
+            None => Ok(()),
+        }
     }
 
     /// Adds the members of an object.
@@ -174,6 +198,16 @@ impl<'f> RouteArguments<'f> {
     fn unknown(&self, name: &str) -> String {
         let names = self.function.parameters.iter().map(|it| &it.name);
         self.restyler.unknown("argument", name, self.restyler.style.names(), names).into_message()
+    }
+}
+
+/// Adds the paths of the members that are `null`, also within nested objects.
+fn find_nulls(json: &Value, prefix: &str, paths: &mut Vec<String>) {
+    for (name, value) in json.as_object().into_iter().flatten() {
+        match value {
+            Value::Null => paths.push(format!("{prefix}{name}")),
+            _ => find_nulls(value, &format!("{prefix}{name}."), paths),
+        }
     }
 }
 

@@ -18,7 +18,7 @@ pub use self::style::{Restyler, split_case, styled};
 use crate::access::Segment;
 use crate::access::v1::{ErrorStatus, JsonStyle, ResponseKind, Route, Routes};
 use crate::catalog;
-use crate::interface::{DefinitionKind, Function, FunctionKind, Interface, Type};
+use crate::interface::{DefinitionKind, Field, Function, FunctionKind, Interface, Type};
 use crate::machine::environment;
 
 pub const METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
@@ -146,12 +146,18 @@ pub fn function_of<'i>(
     }
 
     let mut taken = BTreeSet::new();
-    for given in route.parameters().chain(Some(route.body.as_str()).filter(|it| !it.is_empty())) {
+    for given in
+        route.parameters().chain([&*route.body, &route.cleared].into_iter().filter(|it| !it.is_empty()))
+    {
         let parameter =
             parameter_of(function, style, given).map_err(|why| format!("`{name}` has an {why}"))?;
         if !taken.insert(&parameter.name) {
             return Err(format!("the route gives `{}` twice: remove one", parameter.name));
         }
+    }
+    let is_names = |field: &Field| matches!(&field.ty, Type::List(item) if **item == Type::String);
+    if !route.cleared.is_empty() && !parameter_of(function, style, &route.cleared).is_ok_and(is_names) {
+        return Err(format!("`{}` gets the names of members: give it the type list<string>", route.cleared));
     }
     if route.none_status != 0 && !matches!(function.answer, Some(Type::Option(_))) {
         return Err(format!("`{name}` does not return an option: leave out `if_none`"));

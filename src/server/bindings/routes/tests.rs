@@ -172,3 +172,33 @@ fn only_a_form_has_checkboxes() {
         assert!(arguments().add_form(vec![word(body, "")]).unwrap_err().contains("unknown argument"));
     }
 }
+
+#[test]
+fn commas_separate_elements_on_request_and_a_parameter_can_list_the_nulls() {
+    let interface = Interface::parse(WIT).unwrap();
+    let search = interface.function("search").unwrap().1;
+    let tags = |arguments: &RouteArguments| {
+        serde_json::from_slice::<Value>(&arguments.encode().unwrap()).unwrap()["search"]["tags"].take()
+    };
+    for (has_comma_lists, expected) in [(false, json!(["a,b", "c"])), (true, json!(["a", "b", "c"]))] {
+        let mut arguments =
+            RouteArguments::new(search, JsonStyle { has_comma_lists, ..JsonStyle::default() });
+        arguments.add_query(vec![("tags".into(), "a,b".into()), ("tags".into(), "c".into())], true).unwrap();
+        assert_eq!(tags(&arguments), expected);
+    }
+
+    for (body, expected) in [
+        (r#"{"active":true}"#, json!([])),
+        (r#"{"active":true,"page":null,"user":{"bio":null,"links":[null]}}"#, json!(["page", "user.bio"])),
+    ] {
+        let mut arguments =
+            RouteArguments::new(search, JsonStyle { ignores_unknown_fields: true, ..JsonStyle::default() });
+        arguments.add_json(body.as_bytes()).unwrap();
+        arguments.add_cleared("tags", body.as_bytes()).unwrap();
+        assert_eq!(tags(&arguments), expected);
+    }
+
+    let mut arguments = RouteArguments::new(search, JsonStyle::default());
+    arguments.add_json(br#"{"tags":["page"]}"#).unwrap();
+    assert!(arguments.add_cleared("tags", b"").unwrap_err().contains("send it as `null`"));
+}

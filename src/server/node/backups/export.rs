@@ -93,7 +93,9 @@ impl Backups {
         let strangers = issuers.chain(anonymous.map(IssuerChange::SetAnonymous)).chain(in_environments);
         let applications = catalog.applications.values().cloned().map(ApplicationChange::from);
         let reserved = catalog.reserved_functions.values().cloned().map(BindingAction::Reserve);
-        let bindings = catalog.bindings.values().map(|it| BindingAction::Set(it.as_ref().clone()));
+        let hosts = catalog.environment_hosts.values().cloned().map(BindingAction::Assign);
+        let bindings =
+            hosts.chain(catalog.bindings.values().map(|it| BindingAction::Set(it.as_ref().clone())));
         let rules = SavedRules {
             enabled: catalog.rules.settings.enabled,
             users: catalog.rules.users.values().map(|user| user.encode_to_vec().into()).collect(),

@@ -20,6 +20,7 @@ use super::router::Router;
 use crate::access::{Binding, BindingAction};
 use crate::bindings::{HookEvent, check_action, command_of};
 use crate::error::Error;
+use crate::id::ClusterVersion;
 use crate::interface::Function;
 use crate::machine::outcome::{HostCode, Outcome, Refusal};
 use crate::machine::triggers::Trigger;
@@ -62,6 +63,7 @@ impl Bindings {
         check_action(&action).map_err(Error::Invalid)?;
         let (version, feature) = match &action {
             BindingAction::Set(binding) => binding.needed_version(),
+            BindingAction::Assign(_) => (ClusterVersion::SAFE_DEFAULTS, "records of environments' hosts"),
             _ => Binding::default().needed_version(),
         };
         self.catalog.check_version(version, feature).await?;

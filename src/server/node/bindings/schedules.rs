@@ -13,9 +13,10 @@ use super::Bindings;
 use crate::access::Binding;
 use crate::bindings::{Calendar, occurrence_call};
 use crate::error::Error;
+use crate::id::ClusterVersion;
 use crate::interface::BAD_CALL_CODE;
-use crate::machine::outbox;
-use crate::machine::triggers::{self, Trigger};
+use crate::machine::outbox::{self, Step};
+use crate::machine::triggers::{self, FailedOccurrence, Trigger};
 use crate::messages::Consistency;
 use crate::node::replica::Replica;
 use crate::tables::INDEX_NOT_READY_CODE;
@@ -50,6 +51,18 @@ impl Bindings {
                 return;
             }
         }
+    }
+
+    /// Stores an occurrence as a failed timer, which an operator can retry. Fails while the machine lacks the
+    /// command, so that the occurrence waits for it.
+    async fn keep_occurrence(&self, binding: &Binding, previous_ms: u64, at_ms: u64) -> Result<(), Error> {
+        if self.catalog.load().version() < ClusterVersion::SAFE_DEFAULTS {
+            return Ok(());
+        }
+        let command = self.input(binding, |function| occurrence_call(function, at_ms)).await?.into();
+        let occurrence = FailedOccurrence { user: binding.user(), previous_ms, at_ms, command };
+        let group = self.router.find_ready(&binding.machine).await?.record.group();
+        self.router.propose_here(group, &Step::KeepOccurrence(Box::new(occurrence)).into()).await.map(drop)
     }
 
     async fn run_schedule(self: Arc<Self>, binding: Arc<Binding>) {
@@ -166,7 +179,8 @@ impl ScheduleRunner<'_> {
         let following_ms = calendar.next_after(at_ms).unwrap_or(u64::MAX);
         if following_ms <= now_ms {
             let at = calendar.shown(at_ms);
-            tracing::warn!(schedule = binding.name, at, "skipping a failed occurrence: the next is due");
+            tracing::warn!(schedule = binding.name, at, "giving up a failed occurrence: the next is due");
+            bindings.keep_occurrence(binding, attempts.previous_ms, at_ms).await?;
             (attempts.skipped_ms, attempts.pause_ms) = (at_ms, 0);
         } else {
             attempts.pause_ms = (2 * attempts.pause_ms).clamp(LOOK_MS, RETRY_MS_MAX);

@@ -43,7 +43,7 @@ impl Node {
                 .iter()
                 .flat_map(|it| &it.site)
                 .any(|it| lists_host(&it.hosts));
-            all.retain(|binding| !is_taken && binding.routes.as_ref().is_some_and(|it| it.hosts.is_empty()));
+            all.retain(|binding| !is_taken && self.takes_unlisted(binding, host));
         }
         all
     }
@@ -63,7 +63,19 @@ impl Node {
         let catalog = self.parts.base.catalog.load();
         let sites = || catalog.bindings.values().filter_map(|it| Some((it, &it.site.as_ref()?.hosts)));
         let listing = sites().find(|(_, hosts)| hosts.iter().any(|it| it.eq_ignore_ascii_case(host)));
-        listing.or_else(|| sites().find(|(_, hosts)| hosts.is_empty())).map(|(binding, _)| binding.clone())
+        let other = || sites().find(|(binding, _)| self.takes_unlisted(binding, host));
+        listing.or_else(other).map(|(binding, _)| binding.clone())
+    }
+
+    /// Whether a binding serves a host that no other lists. A host stays with its last environment.
+    fn takes_unlisted(&self, binding: &Binding, host: &str) -> bool {
+        binding.hosts().is_empty()
+            && self.environment_of_host(host).is_none_or(|own| environment::of(&binding.name) == Some(&own))
+    }
+
+    /// The environment whose site or routes were the last to list a host.
+    pub(crate) fn environment_of_host(&self, host: &str) -> Option<String> {
+        Some(self.parts.base.catalog.load().environment_hosts.get(host)?.environment.clone())
     }
 
     /// Whether a machine has a namesake in an environment, and its own pages have a site with hosts. A page

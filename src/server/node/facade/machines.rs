@@ -20,6 +20,11 @@ impl Node {
         self.parts.machines.seed_random(&self.requester, machine).await
     }
 
+    /// Lets a machine of `builtin:kv` continue at a revision that the clock decides, and compacts it there.
+    pub(crate) async fn skip_revisions(&self, machine: &str) -> Result<(), Error> {
+        self.parts.machines.skip_revisions(&self.requester, machine).await
+    }
+
     /// Sets whether every call of a machine has a fresh instance. Returns the index of that change.
     pub(crate) async fn isolate_machine(&self, machine: &str, is_on: bool) -> Result<Index, Error> {
         self.parts.machines.isolate(&self.requester, machine, is_on).await

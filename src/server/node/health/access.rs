@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::{Health, listed};
 use crate::access::{ALL_FUNCTIONS, Issuer, Right, RoleGrant};
 use crate::catalog::Catalog;
+use crate::id::ClusterVersion;
 use crate::machine::environment;
 use crate::messages::HealthCheck;
 use crate::oidc;
@@ -41,6 +42,14 @@ impl Health {
         for (name, issuer) in &catalog.issuers {
             if let Err(why) = oidc::check_deciding_claims(issuer) {
                 problems.push(warning("issuer_claims", format!("in the issuer {name}, {why}")));
+            }
+            if catalog.version() < ClusterVersion::SAFE_DEFAULTS && oidc::expects_address_flag(issuer) {
+                let problem = format!(
+                    "the issuer {name} has a rule on `email`, which from cluster version 12 on holds only \
+                     for tokens with `email_verified`. If the provider sends no such flag, but confirms \
+                     every address, add ` and email_verified=true,missing` to the condition"
+                );
+                problems.push(warning("issuer_claims", problem));
             }
         }
         let idle = catalog.rules.roles.values().flat_map(|role| {

@@ -130,8 +130,7 @@ impl UpgradedMachine<'_> {
     fn alarm(&self, alarm: &GuardAlarm) -> HealthCheck {
         let (name, GuardAlarm { index, crashes, .. }, remedy) = (self.name, alarm, self.remedy());
         if alarm.has_failed {
-            let rule =
-                if self.has_versions { " (it never returns to one that cannot read the rows)" } else { "" };
+            let rule = if self.has_versions { " (it never returns to one that would lose data)" } else { "" };
             let retry = if alarm.retry_until_ms.is_some() { " while the guard keeps trying" } else { "" };
             let problem = format!(
                 "the guard of {name} could not return to the previous module{rule} at index {index} \
@@ -141,8 +140,8 @@ impl UpgradedMachine<'_> {
             return HealthCheck { name: "guard_failed".into(), problem, fails: true };
         }
         let mut problem = format!(
-            "the guard of {name} returned to the previous module at index {index} (crashes: {crashes}): find \
-             the traces in the node's log, and {remedy}"
+            "the guard of {name} returned to the previous module at index {index} (crashes: {crashes}), and \
+             revoked any grants that followed the upgrade: find the traces in the node's log, and {remedy}"
         );
         problem += &match self.has_kept_state {
             true => format!(". Do not run `statehouse machine confirm {name}` while you may need that state"),

@@ -19,8 +19,8 @@ impl Health {
         Vec::from_iter(names.map(|names| HealthCheck {
             name: "random_seed".into(),
             problem: format!(
-                "the random numbers of {names} can be predicted, also those in UUIDs and tokens: run \
-                 `statehouse machine seed-random NAME` for each"
+                "the random numbers of {names} can be predicted, also those in UUIDs and tokens, and cursors \
+                 can be read: run `statehouse machine seed-random NAME` for each"
             ),
             fails: false,
         }))

@@ -162,7 +162,8 @@ impl Issuers {
             return Ok(user);
         }
         let token = UnverifiedToken::parse(token)?;
-        let user = Arc::new(token.verify(self.issuer_of(&token)?, self.clock.token_ms())?);
+        let version = self.catalog.load().version();
+        let user = Arc::new(token.verify(self.issuer_of(&token)?, self.clock.token_ms(), version)?);
         self.verified.lock().insert(hash, user.clone());
         Ok(user)
     }
@@ -183,7 +184,8 @@ impl Issuers {
 
     /// The user of a token that is still valid, unless its issuer has changed since the verification.
     fn cached(&self, token: blake3::Hash) -> Option<Arc<EndUser>> {
-        let user = self.verified.lock().get(token)?;
+        let user =
+            self.verified.lock().get(token).filter(|it| it.version == self.catalog.load().version())?;
         Arc::ptr_eq(&self.check(&user).ok()?, &user.issuer).then_some(user)
     }
 

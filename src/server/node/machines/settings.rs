@@ -1,15 +1,16 @@
-//! Changes the settings, seeds and isolation of machines through their logs.
+//! Changes the settings, seeds, revisions and isolation of machines through their logs.
 //!
 //! Promises: settings that are read after a change include the change.
 
 use super::Machines;
 use crate::error::Error;
 use crate::id::{ClusterVersion, GroupId, Index};
-use crate::machine::batch::Act;
+use crate::machine::batch::{Act, Operation};
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::settings::Settings;
 use crate::machine::versions::VersionAct;
 use crate::messages::{MachineInfo, World};
+use crate::node::module_cache::builtin::{is_kv, kv_modules};
 use crate::node::requester::Requester;
 use crate::time;
 
@@ -31,6 +32,21 @@ impl Machines {
         self.catalog.check_version(ClusterVersion::SECRET_SEEDS, "secret seeds").await?;
         let group = self.router.find_ready(name).await?.record.group();
         self.propose_change(requester, group, VersionAct::Seed(time::secret().to_vec())).await
+    }
+
+    /// Marks a fork in a machine of `builtin:kv`, so that its revisions exceed those of any store that it
+    /// replaces.
+    pub async fn skip_revisions(&self, requester: &Requester, name: &str) -> Result<(), Error> {
+        self.catalog.check_version(ClusterVersion::SAFE_DEFAULTS, "imports from etcd").await?;
+        let record = self.router.find_ready(name).await?.record.clone();
+        let catalog = self.catalog.load();
+        if !record.module().is_ok_and(|module| is_kv(&catalog, module)) {
+            return Err(Error::Invalid(format!("the machine {name:?} does not run builtin:kv")));
+        }
+        for act in [Act::Fork(()), Act::Compact(kv_modules(&catalog))] {
+            self.propose_change(requester, record.group(), act).await?;
+        }
+        Ok(())
     }
 
     /// Turns a machine's isolation on or off. Returns the index of that change.
@@ -70,7 +86,7 @@ impl Machines {
         &self,
         requester: &Requester,
         group: GroupId,
-        act: VersionAct,
+        act: impl Into<Operation>,
     ) -> Result<Index, Error> {
         let applied = self.router.propose(requester, group, act.into()).await?;
         match applied.outcome {

@@ -209,8 +209,11 @@ impl NodeContext {
     }
 
     /// The same, but also for entries that another replica might ask for. It then gets a snapshot.
-    pub fn discard_log(&self, group: GroupId, to: Index) {
-        self.raft_loop.send(RaftRequest::Input(Input::Discard { group, to: self.unheld(group, to) }));
+    /// Returns the last index that no hold keeps.
+    pub fn discard_log(&self, group: GroupId, to: Index) -> Index {
+        let to = self.unheld(group, to);
+        self.raft_loop.send(RaftRequest::Input(Input::Discard { group, to }));
+        to
     }
 
     fn unheld(&self, group: GroupId, to: Index) -> Index {

@@ -217,7 +217,7 @@ impl StoredQueries {
         let (pool, run) = (self.pools.ready(module)?, QueryRun::begin(kind, replica, context));
         let mut begun = CallState::for_query(view, seen, &state.applied).with_user(user);
         if let Some(verdict) = verdict {
-            begun = begun.with_verdict(verdict.clone(), request);
+            begun = begun.with_verdict(verdict.clone());
         }
         if pool.1.is_observable() {
             begun = begun.with_observation(Observation::default());

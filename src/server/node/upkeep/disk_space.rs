@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::idle_compaction::IdleCompaction;
+use super::log_expiry::LogExpiry;
 use super::periodic::PeriodicThread;
 use crate::error::{Error, Fault};
 use crate::id::NodeId;
@@ -107,6 +108,7 @@ impl DiskMonitor {
 pub fn start_reclaimer(context: Arc<NodeContext>, registry: Arc<Registry>) -> Result<PeriodicThread, Fault> {
     let (mut due_ms, mut was_short, mut idle) = (0, false, IdleCompaction::default());
     let mut compaction_threads = 0;
+    let mut expiry = LogExpiry::new();
     PeriodicThread::start("reclaim", context.clone(), move |stopping| {
         if let Err(error) = context.state.fit_compactions(&mut compaction_threads) {
             tracing::warn!(%error, "cannot adapt the number of compactions to the free space of the disk");
@@ -122,6 +124,7 @@ pub fn start_reclaimer(context: Arc<NodeContext>, registry: Arc<Registry>) -> Re
             return Ok(());
         }
         if context.disks.own() < DiskLevel::Full {
+            expiry.round(&context, &registry, begun_ms)?;
             return idle.round(&context, &registry);
         }
         context.log.compact_deleted()?;

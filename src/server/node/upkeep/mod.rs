@@ -5,7 +5,7 @@
 //! - `checkpoint`: flushes state and truncates the log; `resident_snapshots`: snapshots resident machines
 //! - `standbys`: lets their standby instances follow the log
 //! - `snapshot_transfer`: sends snapshots to replicas that are behind the log
-//! - `retention`: trims event history
+//! - `retention`: trims event history; `log_expiry`: removes old entries from the logs of quiet machines
 //! - `deadlines`: finds expired idempotency keys, unfinished rollbacks, and kept states whose time is over
 //! - `machine_gc`: deletes the state of removed machines
 //! - `disk_space`: watches the disk, and frees space when it is full; `idle_compaction`: on a quiet node
@@ -15,6 +15,7 @@ pub(in crate::node) mod checkpoint;
 mod deadlines;
 pub(in crate::node) mod disk_space;
 mod idle_compaction;
+mod log_expiry;
 pub(in crate::node) mod machine_gc;
 pub(in crate::node) mod memory_use;
 pub(in crate::node) mod periodic;

@@ -27,7 +27,7 @@ use serde_json::{Value, json};
 use self::code_flow::Codes;
 use self::tokens::{DevKey, DevUser, TokenKind};
 use super::v1::input::{self, BodyLimit, QueryString, shown};
-use crate::access::DEVELOPMENT_CLAIMS_HEADER;
+use crate::access::{DEVELOPMENT_CLAIMS_HEADER, Issuer};
 use crate::api::bodies::IncompleteBodies;
 use crate::api::local_clients::{check_local, is_loopback};
 use crate::api::sites::{Sites, addressee, header_text};
@@ -144,7 +144,15 @@ pub fn log_in(
 
 impl DevLogin {
     /// Reads or creates the key in `directory`, and lets `node` accept its tokens.
-    pub fn start(node: &Node, directory: &Path, sites: Sites) -> Result<DevLogin, Error> {
+    pub fn start(
+        node: &Node,
+        directory: &Path,
+        issuers: Option<&[Issuer]>,
+        sites: Sites,
+    ) -> Result<DevLogin, Error> {
+        if let Some(issuers) = issuers {
+            node.set_development_users(issuers)?;
+        }
         let key = DevKey::open(directory)?;
         node.accept_development_keys(&key.public_set().to_string())?;
         Ok(DevLogin { key, sites, codes: Codes::default() })

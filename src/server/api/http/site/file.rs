@@ -31,7 +31,10 @@ impl FileRequest<'_> {
     pub async fn answer(self) -> Result<Response, Error> {
         let sent = |name: &str| header_text(self.head, name);
         let range = sent("range").filter(|_| self.head.method == Method::GET && self.status.is_success());
-        let takes_gzip = range.is_none() && sent("accept-encoding").is_some_and(gzip::is_accepted);
+        // Browsers show such a file only if they are told that it is compressed.
+        let is_compressed = self.file.path.ends_with(".svgz");
+        let takes_gzip =
+            !is_compressed && range.is_none() && sent("accept-encoding").is_some_and(gzip::is_accepted);
         let gzip = self.file.gzip.as_ref().filter(|_| takes_gzip);
         let content = gzip.or(self.file.content.as_ref()).cloned().unwrap_or_default();
         let hash = hash_of((content.chunks.concat() + &self.file.content_type).as_bytes());
@@ -61,7 +64,7 @@ impl FileRequest<'_> {
                 let part = format!("bytes {start}-{}/{size}", end - 1);
                 response = response.status(StatusCode::PARTIAL_CONTENT).header(header::CONTENT_RANGE, part);
             }
-            if gzip.is_some() {
+            if gzip.is_some() || is_compressed {
                 response = response.header(header::CONTENT_ENCODING, "gzip");
             }
             let range = range.unwrap_or(0..size);

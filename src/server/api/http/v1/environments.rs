@@ -1,7 +1,8 @@
 //! Finds the machine that a request means: a site selects its environment, so one build of a page fits all.
 //!
-//! Promises: the pages of a site reach only machines of its environment; at a host that a site lists, a name
-//! without an environment never means a machine of another. Rights are checked afterwards, for the full name.
+//! Promises: the pages of a site reach only machines of its environment; at a host that an environment has
+//! listed, a name without an environment never means a machine of another. Rights are checked afterwards, for
+//! the full name.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -30,6 +31,13 @@ pub fn resolve<'n>(
     let page = site_of_page(node, head, client);
     let (local, named) = environment::split(name);
     if named.is_none() {
+        // A page's own host comes first, also if its site is gone.
+        let of_page = page_address(head).and_then(|page| former_environment(node, page));
+        if let Some(own) =
+            of_page.or_else(|| former_environment(node, addressee(head)).filter(|_| page.is_none()))
+        {
+            return Ok(environment::join(name, Some(&own)));
+        }
         return match page.or_else(|| site_listing(node, addressee(head))) {
             Some(site) => Ok(environment::resolve(&site.name, name)),
             None if client.is_public && is_of_own_page(head) && node.needs_known_page(name) => {
@@ -56,16 +64,20 @@ pub fn resolve<'n>(
 
 /// Checks that the page which calls a route, if a page does, is in the environment of the route's machine.
 pub fn check_route(node: &Node, head: &Parts, client: &ClientInfo, machine: &str) -> Result<(), Error> {
-    match site_of_page(node, head, client)
-        .filter(|site| environment::of(&site.name) != environment::of(machine))
-    {
-        Some(site) => Err(Error::Denied(format!(
-            "a page of the site {} cannot call a route of {machine}, which is in another environment: use \
-             the address of its own",
-            site.name
-        ))),
-        None => Ok(()),
+    let own = match page_address(head).and_then(|page| former_environment(node, page)) {
+        Some(former) => Some(former),
+        None => match site_of_page(node, head, client) {
+            Some(site) => environment::of(&site.name).map(str::to_owned),
+            None => return Ok(()),
+        },
+    };
+    if own.as_deref() == environment::of(machine) {
+        return Ok(());
     }
+    Err(Error::Denied(format!(
+        "this page cannot call a route of {machine}, which is in another environment: use the address of \
+         its own"
+    )))
 }
 
 /// The site whose page has sent a request. A proxy may have changed `Host`, so the page's own address comes
@@ -94,6 +106,11 @@ fn is_of_own_page(head: &Parts) -> bool {
 /// The site that lists the host of `HOST` or `HOST:PORT`.
 fn site_listing(node: &Node, address: &str) -> Option<Arc<Binding>> {
     node.site(&host_of(address)?).filter(|site| lists_hosts(site))
+}
+
+/// The environment to which the host of `HOST` or `HOST:PORT` belongs although no site lists it.
+fn former_environment(node: &Node, address: &str) -> Option<String> {
+    node.environment_of_host(&host_of(address)?).filter(|_| site_listing(node, address).is_none())
 }
 
 fn lists_hosts(binding: &Binding) -> bool {

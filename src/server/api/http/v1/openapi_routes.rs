@@ -62,6 +62,7 @@ fn operation(
     let style = schemas.style;
     let field_of = |name: &str| parameter_of(function, style, name).ok();
     let mut rest = function.parameters.clone();
+    rest.retain(|it| Some(it) != field_of(&route.cleared));
     let mut parameters = Vec::new();
     for (field, name) in route.parameters().filter_map(field_of).zip(first.parameters()) {
         rest.retain(|it| it != field);
@@ -97,6 +98,9 @@ fn word_parameter(field: &Field, schemas: &mut Schemas) -> Value {
     if matches!(ty, Type::List(_)) {
         let content = parameter.as_object_mut().and_then(|members| members.remove("content"));
         parameter["schema"] = content.unwrap_or_default()[JSON]["schema"].take();
+        if schemas.style.has_comma_lists {
+            parameter["explode"] = false.into();
+        }
     }
     parameter
 }

@@ -254,6 +254,9 @@ impl Admitted<'_> {
             let bytes = self.read_body(body, limit).await?;
             sent_bytes = bytes.len();
             self.add_body(&mut arguments, route, &bytes)?;
+            if !route.cleared.is_empty() {
+                arguments.add_cleared(&route.cleared, &bytes).map_err(Error::Invalid)?;
+            }
         }
         limit.check_encoded(arguments.encode().map_err(Error::Invalid)?.into(), sent_bytes)
     }

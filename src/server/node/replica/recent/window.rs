@@ -18,7 +18,7 @@ use super::{Past, crash_forgotten, forgotten};
 use crate::error::{Error, Fault};
 use crate::id::{Digest, Index};
 use crate::machine::apply::{Applied, Note};
-use crate::machine::batch::{Act, AppliedState, Batch};
+use crate::machine::batch::{Act, AppliedState, Batch, Operation};
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::overlay::{Overlay, Write};
 use crate::machine::view::{Direction, Span, Table, View, Visitor};
@@ -121,6 +121,10 @@ impl Window {
         now_ms: u64,
         before: impl Fn() -> StateAt,
     ) {
+        if batch.operations.iter().any(Operation::erases_user) {
+            return self.forget();
+        }
+
         let index = applied.head.index;
         let kept = &mut *self.kept.lock();
         if has_crash(applied) {
