@@ -60,7 +60,7 @@ fn a_webhook_without_a_secret_is_sent_once() {
     }
 
     apply(&node, "a", "call chat busy");
-    wait_outbox(&node, "a", &[("blocked", 1)]);
+    wait_outbox(&node, "a", &[("retrying", 1)]);
     run(&node, "outbox retry a --all").ok();
     assert_has(&wait_rows(&node, "a", 3)[2], &["answered"]);
 }

@@ -108,11 +108,13 @@ async fn more_keys_are_deleted_than_one_input_of_the_machine_changes() {
     }
     let prefix =
         |prev_kv| DeleteRangeRequest { key: "segment/".into(), range_end: "segment0".into(), prev_kv };
+    let before = kv.range(everything()).await.expect("found").into_inner().header.unwrap().revision;
     let done = kv.delete_range(prefix(false)).await.expect("deleted").into_inner();
-    assert_eq!(done.deleted, KEYS as i64);
+    assert_eq!((done.deleted, done.header.unwrap().revision), (KEYS as i64, before + 1));
     let left = kv.range(everything()).await.expect("found").into_inner();
     assert_eq!(left.kvs.iter().map(|pair| &*pair.key).collect::<Vec<_>>(), [b"segment.", b"segment0"]);
-    assert_eq!(done.header, left.header, "the header is that of the last part");
+    let then = RangeRequest { revision: before + 1, ..everything() };
+    assert_eq!(kv.range(then).await.expect("found").into_inner().kvs, left.kvs);
 
     // The same with large values, which the answer returns.
     for number in 0..40 {

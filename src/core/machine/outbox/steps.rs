@@ -381,7 +381,10 @@ impl BatchRun<'_> {
         let Postponement { id, due_ms, reason, retry_after_ms, is_unsent, code, claim, response } =
             postponement;
         // A cancellation or a rewind changes the due time of a request, whose attempt must count even so.
-        let is_current = |entry: &Entry| entry.due_ms == *due_ms || entry.request.is_some();
+        // A claim changes the due time of a webhook, but names the attempt.
+        let is_current = |entry: &Entry| {
+            entry.due_ms == *due_ms || entry.request.is_some() || (*claim != 0 && entry.claim == *claim)
+        };
         let keeps_doubts = self.version >= ClusterVersion::SAFE_DEFAULTS;
         let is_meant = |entry: &Entry| {
             entry.kind() == Kind::Webhook && !entry.is_failed && (keeps_doubts || is_current(entry))
