@@ -26,7 +26,7 @@ use crate::error::Fault;
 const STEP_ROWS_MAX: usize = if cfg!(test) { 3 } else { 1_000 };
 const STEP_BYTES_MAX: u64 = 4 << 20;
 
-/// The parameters of [`VersionAct::Erase`](super::versions::VersionAct::Erase).
+/// The parameters of [`VersionAct::Erase`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ErasureStep {
     /// The name of the end user.
