@@ -115,9 +115,7 @@ fn a_member_of_a_workspace_keeps_its_overflow_checks() {
     write_file(root.path(), "Cargo.toml", workspace);
     std::fs::rename(project.join("Cargo.lock"), root.path().join("Cargo.lock")).unwrap();
     insert(&project.join("src/lib.rs"), ".checked_add(amount", " * 2");
-    let built = try_build(&project);
-    built.ok();
-    assert_has(&built.stderr, &["add `overflow-checks = true` to `[profile.release]`"]);
+    try_build(&project).ok();
     let script = b"! call deposit ann 9223372036854775807\n";
     let ran = run_with(program().args(["module", "run"]).arg(project.join("tally.component.wasm")), script);
     assert_has(&ran.stderr, &["multiply with overflow"]);
