@@ -262,7 +262,7 @@ export class Context {
   }
 
   /**
-   * Posts a value as JSON, at least once. Names stay as they are, and a `bigint` becomes a string.
+   * Posts a value as JSON. Names stay as they are, and a `bigint` becomes a string.
    * @param {string} destination
    * @param {unknown} value
    * @param {LocalCall} [reply] The call that receives the `outcome`.
@@ -272,7 +272,7 @@ export class Context {
   }
 
   /**
-   * Posts text or bytes unchanged, at least once.
+   * Posts text or bytes unchanged.
    * @param {string} destination
    * @param {string | Uint8Array} body
    * @param {LocalCall} [reply] The call that receives the `outcome`.

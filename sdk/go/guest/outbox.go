@@ -137,7 +137,7 @@ func (c *Context) Send(machine string, call RemoteCall, reply *LocalCall) (Entry
 	return id, err
 }
 
-// Post posts a value to a destination, at least once, in the JSON of package wit. The reply is as for [Context.Send].
+// Post posts a value to a destination, in the JSON of package wit. The reply is as for [Context.Send].
 // It panics if the value has no such JSON, or if tags of encoding/json ask for other fields.
 func (c *Context) Post(destination string, value any, reply *LocalCall) (EntryID, error) {
 	return c.PostRaw(destination, outgoingJSON(value, "PostRaw"), reply)

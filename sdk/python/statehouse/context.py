@@ -221,7 +221,7 @@ class Context:
         return imports().messages().send(STRING.check(machine), call.command, _reply(reply))
 
     def post(self, destination: str, value: object, reply: Call | None = None) -> int:
-        """Posts a value as JSON to a destination, at least once, and returns the webhook's id.
+        """Posts a value as JSON to a destination, and returns the webhook's id.
 
         A dataclass or a case of a `Variant` has the encoding of interfaces. Any other value, such as a
         `dict`, has that of `json.dumps`, with everyday types as in interfaces. Raises `OutboxError`.

@@ -133,7 +133,7 @@ impl Change<'_> {
         self.outbox().send(machine, command, reply)
     }
 
-    /// Posts `body` to a destination that an operator has named, at least once and in any order, and returns
+    /// Posts `body` to a destination that an operator has named, in any order, and returns
     /// the webhook's id. `reply` is as for [`send`](Change::send).
     ///
     /// # Errors

@@ -107,8 +107,8 @@ impl Target {
         )
     }
 
-    /// Continues above etcd's revision, so that fencing tokens keep rising, and old watches are told of a
-    /// compaction. A machine that has keys and is ahead of etcd keeps its history.
+    /// Continues above etcd's revision, so that fencing tokens keep rising, and old watches get a
+    /// compaction error. A machine that has keys and is ahead of etcd keeps its history.
     pub async fn skip_revisions(&mut self, source: &ImportData) -> anyhow::Result<()> {
         let everything = RangeRequest { count_only: true, ..all_keys() };
         if self.revision_before > source.revision && self.range(&everything).await?.count > 0 {

@@ -209,7 +209,8 @@ fn header(line: Found) -> Result<(Digest, AppliedState, MachineRecord), Usage> {
 /// Writes the rows to a temporary file, because a restore begins with their size and checksum.
 fn spool(lines: &mut ExportLines, version: ClusterVersion) -> anyhow::Result<(File, Content)> {
     let mut out = BufWriter::new(tempfile::tempfile().context("cannot create a temporary file")?);
-    let (mut last, mut entries) = (None, BTreeMap::new());
+    let mut last = None;
+    let mut entries = BTreeMap::new();
     while let Some(row) = lines.next_with(|_, line| match line.field(ENTRY_FIELD) {
         Some(encoded) => add_entry(&mut entries, &encoded).map(|()| None),
         None => row(line, last.as_ref()).map(Some),

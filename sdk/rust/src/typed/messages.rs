@@ -94,7 +94,7 @@ impl<E> Context<'_, E> {
         sent.inspect(|_| self.journal.record(Effect::Final("sent a message")))
     }
 
-    /// Posts a value as JSON to a destination that an operator has named, at least once and in any order, and
+    /// Posts a value as JSON to a destination that an operator has named, in any order, and
     /// returns the webhook's id. `reply` is as for [`send`](Context::send).
     ///
     /// # Errors

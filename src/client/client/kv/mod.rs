@@ -201,8 +201,8 @@ impl Kv {
         Ok(self.apply(&request).await?.deleted > 0)
     }
 
-    /// Deletes all keys that begin with `prefix`, and returns their number. If they are too many for one
-    /// command, they are deleted in parts, in key order: each part is atomic, the whole is not.
+    /// Deletes all keys that begin with `prefix` at one revision, and returns their number. The `builtin:kv`
+    /// of an earlier release deletes over 10,000 keys in parts, each of them atomic.
     ///
     /// ```no_run
     /// # use statehouse_internal_client as statehouse;

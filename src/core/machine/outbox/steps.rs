@@ -469,7 +469,7 @@ fn retry(outbox: &mut Outbox, entry: Entry) -> Result<bool, Fault> {
     // An attempt may be under way. Before cluster version 12, its failure is recorded only for a request.
     let is_recorded = entry.request.is_some() || outbox.version >= ClusterVersion::SAFE_DEFAULTS;
     let entry = Entry { ticks, is_unsent: entry.is_unsent && is_recorded, ..entry };
-    // The operator wants a second attempt of a webhook that is sent at most once. So it begins anew.
+    // A webhook that is sent at most once gets a new id, because the operator asks for a second attempt.
     let (id, entry) = match entry.is_failed && entry.claim != 0 {
         true => (0, Entry { claim: 0, is_unsent: true, ..entry }),
         false => (id, entry),

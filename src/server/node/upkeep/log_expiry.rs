@@ -136,8 +136,10 @@ mod tests {
         node.apply("kv", delete.to_envelope().into()).await.unwrap();
         node.apply("kv", PutRequest::new(b"k".to_vec(), b"v".to_vec()).to_envelope().into()).await.unwrap();
 
-        let (base, mut expiry) = (&node.parts.base, LogExpiry::new());
-        let (log, group) = (base.directory.log(), base.registry.get("kv").unwrap().record.group());
+        let base = &node.parts.base;
+        let mut expiry = LogExpiry::new();
+        let log = base.directory.log();
+        let group = base.registry.get("kv").unwrap().record.group();
         let mut round = |now_ms| expiry.round(&base.context, &base.registry, now_ms).unwrap();
         round(FIRST_INTERVAL_MS);
         assert!(has_secret(&log));

@@ -31,7 +31,7 @@ impl FileRequest<'_> {
     pub async fn answer(self) -> Result<Response, Error> {
         let sent = |name: &str| header_text(self.head, name);
         let range = sent("range").filter(|_| self.head.method == Method::GET && self.status.is_success());
-        // Browsers show such a file only if they are told that it is compressed.
+        // Browsers show such a file only with `Content-Encoding: gzip`.
         let is_compressed = self.file.path.ends_with(".svgz");
         let takes_gzip =
             !is_compressed && range.is_none() && sent("accept-encoding").is_some_and(gzip::is_accepted);
