@@ -79,7 +79,11 @@ pub(super) async fn apply_once(
     if let Some(key) = idempotency_key {
         return client.apply_idempotent_explained(machine, command, key).await;
     }
-    let session = client.auto_session(machine, SessionOptions::default().with_patience(global.timeout));
+
+    // Renewals wait behind a long input, so the session must outlast the whole wait without them.
+    let options = SessionOptions::default();
+    let options = options.with_ttl(options.ttl + global.timeout).with_patience(global.timeout);
+    let session = client.auto_session(machine, options);
     let applied = session.apply_explained(command).await;
     // Closing also keeps a command whose time ran out from being applied later.
     if let Err(why) = session.close().await {

@@ -17,6 +17,7 @@ use super::{
     BackupEndpoint, FenceChange, ImportStep, OnProgress, PIECE_BYTES, SMALL_STATE_BYTES_MAX, describe,
 };
 use crate::access::{ApplicationChange, BindingAction, PartKind};
+use crate::catalog::JournalChange;
 use crate::error::Error;
 use crate::id::ClusterVersion;
 use crate::messages::backup::{
@@ -178,6 +179,7 @@ impl RestorePlan<'_> {
             destinations: 0,
             warnings: self.warnings.clone(),
         };
+        let journals = self.restore_grant_journals(cluster).await?;
         if self.options.machine.is_some() {
             let wanted = std::mem::take(&mut *restorer.rollback_modules.lock().await);
             for module in &backup.modules {
@@ -216,7 +218,9 @@ impl RestorePlan<'_> {
         self.pass_on_history(cluster, &present, &mut restored.warnings).await;
         // Last, because the rules may lock this client out.
         match (rules, own_rules) {
-            (Some(rules), None) => {
+            (Some(mut rules), None) => {
+                // Again, because the restored grants would otherwise count as new.
+                rules.roles.extend(journals);
                 restored.users = rules.users.len();
                 cluster.import(ImportStep::Rules(rules)).await?;
             }
@@ -256,9 +260,11 @@ impl RestorePlan<'_> {
 fn split_rules(manifest: &Manifest) -> (Option<SavedRules>, Vec<ApplicationChange>) {
     let mut rules = manifest.rules.clone().unwrap_or_default();
     let applications = rules.roles.iter().filter_map(|it| ApplicationChange::of_command(it)).collect();
-    rules
-        .roles
-        .retain(|it| ApplicationChange::of_command(it).is_none() && BindingAction::of_command(it).is_none());
+    rules.roles.retain(|it| {
+        ApplicationChange::of_command(it).is_none()
+            && BindingAction::of_command(it).is_none()
+            && JournalChange::of_command(it).is_none()
+    });
     (Some(rules).filter(|rules| *rules != SavedRules::default()), applications)
 }
 

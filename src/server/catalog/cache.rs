@@ -307,6 +307,6 @@ fn decode<R: Message + Default>(key: &[u8], value: Option<&[u8]>) -> Result<Opti
     value.map(R::decode).transpose().map_err(|_| damaged(key))
 }
 
-fn damaged(key: &[u8]) -> Fault {
+pub(super) fn damaged(key: &[u8]) -> Fault {
     Fault::new(format!("the catalog row {} is damaged", hex::encode(key)))
 }

@@ -8,7 +8,7 @@ use super::record::{Change, Command, ModuleRecord, RefusalCode};
 use super::store::{ChangeError, Store, refuse};
 use super::tags::{self, CommandKind};
 use super::{
-    BalanceChange, DestinationChange, IssuerChange, Mirror, RemoveModule, RevokeNewGrants, access,
+    BalanceChange, DestinationChange, IssuerChange, JournalChange, Mirror, RemoveModule, access,
     applications, bindings, keys, machines, modules, nodes, succession,
 };
 use crate::error::Fault;
@@ -89,7 +89,7 @@ fn execute(call_state: &mut CallState, context: Context, bytes: &Bytes) -> Resul
             }
             CommandKind::Issuer => IssuerChange::read(store, bytes)?.map(|it| it.apply(store)),
             CommandKind::Mirror => Mirror::read(store, bytes)?.map(|it| it.apply(store)),
-            CommandKind::NewGrants => RevokeNewGrants::read(store, bytes)?.map(|it| it.apply(store)),
+            CommandKind::NewGrants => JournalChange::read(store, bytes)?.map(|it| it.apply(store)),
             CommandKind::Succession => {
                 succession::read(store, bytes)?.map(|it| succession::change(store, it))
             }

@@ -39,10 +39,8 @@ pub(super) const BINDINGS: u8 = b'B';
 pub(super) const RESERVED_FUNCTIONS: u8 = b'F';
 /// The environments to which hosts belong. The host follows.
 pub(super) const ENVIRONMENT_HOSTS: u8 = b'H';
-/// The changes of machines' modules, and the grants since. The group's id and a number follow, big-endian.
+/// The changes of machines' modules, and the grants since. The name, a zero and a big-endian number follow.
 pub(super) const GRANT_JOURNALS: u8 = b'G';
-/// The last of those numbers.
-pub(super) const LAST_JOURNAL_ROW: &[u8] = b"I";
 /// Destinations of webhooks. The name follows.
 pub(super) const DESTINATIONS: u8 = b'h';
 /// Zones and losses of nodes. The id follows, big-endian.

@@ -135,7 +135,7 @@ pub(super) fn upgraded(store: &mut Store, upgraded: &MachineUpgraded) -> Result<
     }
     if let Some(mut record) = store.machine_of(upgraded.group)? {
         if record.module != upgraded.module {
-            new_grants::note_switch(store, &record)?;
+            new_grants::note_switch(store, &record.name, &upgraded.module)?;
         }
         record.module.clone_from(&upgraded.module);
         store.put_machine(&record)?;

@@ -11,7 +11,7 @@ use prost::Message;
 use super::access::row;
 use super::record::RefusalCode;
 use super::store::{ChangeError, Store, refuse};
-use super::{BanChange, Destination, IssuerChange, keys};
+use super::{BanChange, Destination, IssuerChange, JournalChange, keys};
 use crate::access::{
     ApplicationChange, ApplicationRecord, BindingAction, ROOT, RoleRecord, Settings, UserRecord,
 };
@@ -19,7 +19,7 @@ use crate::id::ClusterVersion;
 use crate::machine::view::Direction;
 
 /// The first bytes of the keys of all rows that are replaced.
-const PREFIXES: [u8; 13] = [
+const PREFIXES: [u8; 14] = [
     keys::USERS,
     keys::ROLES,
     keys::BANS,
@@ -33,6 +33,7 @@ const PREFIXES: [u8; 13] = [
     keys::ENVIRONMENT_HOSTS,
     keys::RESERVED_FUNCTIONS,
     keys::DESTINATIONS,
+    keys::GRANT_JOURNALS,
 ];
 
 /// The records of a backup. From [`ClusterVersion::STANDBYS`] on.
@@ -100,8 +101,10 @@ impl Mirror {
             rows.insert(key, UserRecord { tokens_since, ..user }.encode_to_vec());
         }
         for record in self.roles {
-            let (key, value) = row_of(record)?;
-            rows.insert(key, value);
+            match JournalChange::of_command(&record) {
+                Some(JournalChange::Restore(journal)) => rows.extend(journal.rows()),
+                _ => rows.extend([row_of(record)?]),
+            }
         }
         for record in self.destinations {
             let destination: Destination = decode(record)?;

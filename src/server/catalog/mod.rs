@@ -58,7 +58,7 @@ pub(crate) use self::issuers::{IssuerChange, KeyChange};
 pub(crate) use self::machines::{STEP_MACHINES_MAX, created_machines};
 pub(crate) use self::mirror::Mirror;
 pub(crate) use self::modules::{RemovalStep, RemoveModule};
-pub(crate) use self::new_grants::RevokeNewGrants;
+pub(crate) use self::new_grants::{GrantJournal, JournalChange, RevokeNewGrants};
 pub use self::nodes::{VOTERS_MAX, removed};
 pub use self::record::{
     Change, MachineRecord, MachineUpgraded, ModuleRecord, NodeRecord, RefusalCode, ReplicaGone,

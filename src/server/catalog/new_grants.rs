@@ -3,41 +3,47 @@
 //!
 //! A grant is safe only with the checks of the code for which it was made. So a rollback first revokes the
 //! grants that are younger than the upgrade which it undoes. Each machine that was upgraded has a journal for
-//! that.
+//! that, which backups keep beside the roles.
+
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
 use super::access::row;
-use super::record::MachineRecord;
 use super::store::{ChangeError, Store};
 use super::{issuers, keys};
 use crate::access::{RoleGrant, RoleRecord, Settings};
+use crate::error::Fault;
 use crate::id::ClusterVersion;
-use crate::machine::view::Direction;
+use crate::machine::view::{Direction, Span, Table, View};
 
-/// One row of a machine's journal.
+/// A journal reaches back over this many changes of the module. A rollback undoes only the last ones.
+const SWITCHES_MAX: usize = 8;
+
+/// The events of one machine, oldest first. Each row of the catalog has one event.
 #[derive(Clone, PartialEq, Message)]
-struct JournalRow {
-    /// Orders the rows.
+pub(crate) struct GrantJournal {
+    #[prost(string, tag = "1")]
+    pub machine: String,
+    #[prost(message, repeated, tag = "2")]
+    events: Vec<JournalEvent>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct JournalEvent {
+    /// Orders the events of a machine.
     #[prost(uint64, tag = "1")]
     number: u64,
-    #[prost(oneof = "JournalEvent", tags = "2, 3")]
-    event: Option<JournalEvent>,
+    /// The module that the machine has begun to run, or empty. A standby may record one switch twice.
+    #[prost(bytes = "vec", tag = "2")]
+    module: Vec<u8>,
+    /// The grants that a role has gained.
+    #[prost(message, optional, tag = "3")]
+    gained: Option<RoleRecord>,
 }
 
-#[derive(Clone, PartialEq, Oneof)]
-enum JournalEvent {
-    /// The machine has stopped running this module.
-    #[prost(bytes, tag = "2")]
-    Left(Vec<u8>),
-    /// A role has gained these grants.
-    #[prost(message, tag = "3")]
-    Granted(RoleRecord),
-}
-
-/// Revokes the grants that a machine has gained since it last ran `module`. From
-/// [`ClusterVersion::SAFE_DEFAULTS`] on.
+/// Revokes the grants that a machine has gained since it last ran `module`.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct RevokeNewGrants {
     #[prost(uint64, tag = "1")]
@@ -46,45 +52,93 @@ pub(crate) struct RevokeNewGrants {
     pub module: Vec<u8>,
 }
 
-#[derive(Clone, PartialEq, Message)]
-struct RevokeCommand {
-    #[prost(message, optional, tag = "210")]
-    revoke: Option<RevokeNewGrants>,
+/// A command for the journals. From [`ClusterVersion::SAFE_DEFAULTS`] on.
+#[derive(Clone, PartialEq, Oneof)]
+pub(crate) enum JournalChange {
+    /// Its answer is empty if nothing was revoked, and otherwise names the roles.
+    #[prost(message, tag = "210")]
+    Revoke(RevokeNewGrants),
+    /// Replaces a machine's journal by that of a backup.
+    #[prost(message, tag = "211")]
+    Restore(GrantJournal),
 }
 
-impl RevokeNewGrants {
-    /// The bytes of the command. Its answer is empty if nothing was revoked, and otherwise names the roles.
+#[derive(Clone, PartialEq, Message)]
+struct JournalCommand {
+    #[prost(oneof = "JournalChange", tags = "210, 211")]
+    change: Option<JournalChange>,
+}
+
+impl JournalChange {
+    /// The bytes of the command that makes this change.
     pub fn command(self) -> Bytes {
-        RevokeCommand { revoke: Some(self) }.encode_to_vec().into()
+        JournalCommand { change: Some(self) }.encode_to_vec().into()
     }
 
     /// Decodes a command. `None` if the bytes are something else.
-    pub(super) fn of_command(bytes: &[u8]) -> Option<RevokeNewGrants> {
-        RevokeCommand::decode(bytes).ok()?.revoke
+    pub fn of_command(bytes: &[u8]) -> Option<JournalChange> {
+        JournalCommand::decode(bytes).ok()?.change
     }
 
     /// Decodes a command, unless the cluster's version is too low.
-    pub(super) fn read(store: &Store, bytes: &[u8]) -> Result<Option<RevokeNewGrants>, ChangeError> {
+    pub(super) fn read(store: &Store, bytes: &[u8]) -> Result<Option<JournalChange>, ChangeError> {
         let is_known = store.version()? >= ClusterVersion::SAFE_DEFAULTS;
-        Ok(RevokeNewGrants::of_command(bytes).filter(|_| is_known))
+        Ok(JournalChange::of_command(bytes).filter(|_| is_known))
     }
 
     pub(super) fn apply(self, store: &mut Store) -> Result<Bytes, ChangeError> {
-        if store.machine_of(self.group)?.is_none_or(|machine| machine.module == self.module) {
-            return Ok(Bytes::new());
+        match self {
+            JournalChange::Revoke(revocation) => revocation.apply(store),
+            JournalChange::Restore(journal) => {
+                forget_machine(store, &journal.machine)?;
+                for (key, value) in journal.rows() {
+                    store.call_state.set(key, value)?;
+                }
+                Ok(Bytes::new())
+            }
         }
+    }
+}
 
-        let (start, end) = journal_span(self.group);
-        let journal: Vec<JournalRow> = store.all_in(start, &end)?;
-        let upgrade = Some(JournalEvent::Left(self.module));
-        let Some(position) = journal.iter().rposition(|row| row.event == upgrade) else {
-            return Ok(Bytes::new());
-        };
+impl GrantJournal {
+    /// Reads the journals of all machines.
+    pub fn all(view: &dyn View) -> Result<Vec<GrantJournal>, Fault> {
+        let mut journals: Vec<GrantJournal> = Vec::new();
+        let span = Span { start: &[keys::GRANT_JOURNALS], end: Some(&[keys::GRANT_JOURNALS + 1]) };
+        view.try_scan(Table::Store, span, |key, value| {
+            let row = GrantJournal::decode(value).map_err(|_| super::cache::damaged(key))?;
+            match journals.last_mut() {
+                Some(journal) if journal.machine == row.machine => journal.events.extend(row.events),
+                _ => journals.push(row),
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(journals)
+    }
+
+    /// The keys and values of the rows that store this journal.
+    pub(super) fn rows(self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+        self.events.into_iter().map(move |event| {
+            let key = journal_key(&self.machine, event.number);
+            (key, GrantJournal { machine: self.machine.clone(), events: vec![event] }.encode_to_vec())
+        })
+    }
+}
+
+impl RevokeNewGrants {
+    fn apply(self, store: &mut Store) -> Result<Bytes, ChangeError> {
+        let machine = store.machine_of(self.group)?.filter(|machine| machine.module != self.module);
+        let Some(machine) = machine else { return Ok(Bytes::new()) };
+
+        // A module that the journal lacks ran before all of its events.
+        let events = events(store, &machine.name)?;
+        let since_module = events.rsplit(|event| event.module == self.module).next().unwrap_or_default();
+        let since_upgrade = since_module.iter().skip_while(|event| event.gained.is_some());
 
         let mut roles = Vec::new();
-        for row in &journal[position..] {
-            let Some(JournalEvent::Granted(gained)) = &row.event else { continue };
-            store.call_state.delete(journal_key(self.group, row.number))?;
+        for event in since_upgrade {
+            let Some(gained) = &event.gained else { continue };
+            store.call_state.delete(journal_key(&machine.name, event.number))?;
             if revoke(store, gained)? && !roles.contains(&gained.name) {
                 roles.push(gained.name.clone());
             }
@@ -112,12 +166,21 @@ fn revoke(store: &mut Store, gained: &RoleRecord) -> Result<bool, ChangeError> {
     Ok(role.grants.len() < count)
 }
 
-/// Records that a machine no longer runs the module of its record.
-pub(super) fn note_switch(store: &mut Store, machine: &MachineRecord) -> Result<(), ChangeError> {
+/// Records that a machine has begun to run another module, and drops the oldest events.
+pub(super) fn note_switch(store: &mut Store, machine: &str, module: &[u8]) -> Result<(), ChangeError> {
     if store.version()? < ClusterVersion::SAFE_DEFAULTS {
         return Ok(());
     }
-    append(store, machine.group, JournalEvent::Left(machine.module.clone()))
+
+    let events = events(store, machine)?;
+    let mut switches = events.iter().rev().filter(|event| event.gained.is_none());
+    if let Some(oldest_kept) = switches.nth(SWITCHES_MAX - 2) {
+        let end = journal_key(machine, oldest_kept.number);
+        store.call_state.delete_span(&journal_key(machine, 0), Some(&end))?;
+    }
+
+    let number = events.last().map_or(0, |event| event.number + 1);
+    put(store, machine, JournalEvent { number, module: module.to_vec(), gained: None })
 }
 
 /// Records that a role has gained a grant.
@@ -125,14 +188,15 @@ pub(super) fn note_grant(store: &mut Store, role: &str, grant: &RoleGrant) -> Re
     if store.version()? < ClusterVersion::SAFE_DEFAULTS || !grant.suits_end_users() {
         return Ok(());
     }
-    let Some(machine) = store.machine(&grant.machine)? else { return Ok(()) };
-    let (start, end) = journal_span(machine.group);
-    if store.call_state.scan(&start, Some(&end), 1, Direction::Forward)?.is_empty() {
-        // The machine was never upgraded, so no rollback can follow.
-        return Ok(());
-    }
-    let gained = RoleRecord { name: role.into(), grants: vec![grant.clone()] };
-    append(store, machine.group, JournalEvent::Granted(gained))
+
+    let (start, end) = journal_span(&grant.machine);
+    let last = store.call_state.scan(&start, Some(&end), 1, Direction::Backward)?;
+    // Without a journal, the machine was never upgraded, so no rollback can follow.
+    let Some((key, _)) = last.first() else { return Ok(()) };
+    let last_number = u64::from_be_bytes(*key.last_chunk().expect("a journal's key ends with a number"));
+
+    let gained = Some(RoleRecord { name: role.into(), grants: vec![grant.clone()] });
+    put(store, &grant.machine, JournalEvent { number: last_number + 1, module: Vec::new(), gained })
 }
 
 /// Makes a change of issuers or of anonymous access. A role that strangers could not have before counts as
@@ -158,23 +222,30 @@ pub(super) fn noting_opened_roles(
     Ok(answer)
 }
 
-/// Deletes the journal of a deleted machine.
-pub(super) fn forget_machine(store: &mut Store, group: u64) -> Result<(), ChangeError> {
-    let (start, end) = journal_span(group);
+/// Deletes the journal of a machine.
+pub(super) fn forget_machine(store: &mut Store, machine: &str) -> Result<(), ChangeError> {
+    let (start, end) = journal_span(machine);
     store.call_state.delete_span(&start, Some(&end))?;
     Ok(())
 }
 
-fn append(store: &mut Store, group: u64, event: JournalEvent) -> Result<(), ChangeError> {
-    let number = store.next_id(keys::LAST_JOURNAL_ROW)?;
-    let row = JournalRow { number, event: Some(event) };
-    Ok(store.call_state.set(journal_key(group, number), row.encode_to_vec())?)
+fn events(store: &Store, machine: &str) -> Result<Vec<JournalEvent>, ChangeError> {
+    let (start, end) = journal_span(machine);
+    let rows: Vec<GrantJournal> = store.all_in(start, &end)?;
+    Ok(rows.into_iter().flat_map(|row| row.events).collect())
 }
 
-fn journal_key(group: u64, number: u64) -> Vec<u8> {
-    keys::key(keys::GRANT_JOURNALS, &[group.to_be_bytes(), number.to_be_bytes()].concat())
+fn put(store: &mut Store, machine: &str, event: JournalEvent) -> Result<(), ChangeError> {
+    for (key, value) in (GrantJournal { machine: machine.into(), events: vec![event] }).rows() {
+        store.call_state.set(key, value)?;
+    }
+    Ok(())
 }
 
-fn journal_span(group: u64) -> (Vec<u8>, Vec<u8>) {
-    (journal_key(group, 0), journal_key(group, u64::MAX))
+fn journal_key(machine: &str, number: u64) -> Vec<u8> {
+    keys::key(keys::GRANT_JOURNALS, &[machine.as_bytes(), &[0], &number.to_be_bytes()].concat())
+}
+
+fn journal_span(machine: &str) -> (Vec<u8>, Vec<u8>) {
+    (journal_key(machine, 0), journal_key(machine, u64::MAX))
 }

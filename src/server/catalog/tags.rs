@@ -32,7 +32,7 @@ pub(super) enum CommandKind {
     Mirror,
     /// A change of the [`Succession`](super::Succession).
     Succession,
-    /// [`RevokeNewGrants`](super::RevokeNewGrants).
+    /// [`JournalChange`](super::JournalChange).
     NewGrants,
 }
 
@@ -49,7 +49,7 @@ const TAGS: [(CommandKind, &[u32]); 11] = [
     (CommandKind::Application, &[160]),
     (CommandKind::Mirror, &[190]),
     (CommandKind::Succession, &[200]),
-    (CommandKind::NewGrants, &[210]),
+    (CommandKind::NewGrants, &[210, 211]),
 ];
 
 /// The kinds of which a command has fields, in the order of [`TAGS`]. Empty if the bytes are no message.
@@ -79,7 +79,7 @@ mod tests {
     use crate::access::{ApplicationChange, BindingAction};
     use crate::catalog::record::Command;
     use crate::catalog::{
-        BalanceChange, BanChange, DestinationChange, IssuerChange, Mirror, RemoveModule, RevokeNewGrants,
+        BalanceChange, BanChange, DestinationChange, IssuerChange, JournalChange, Mirror, RemoveModule,
         succession,
     };
 
@@ -103,7 +103,7 @@ mod tests {
             CommandKind::Issuer => IssuerChange::of_command(command).is_some(),
             CommandKind::Application => ApplicationChange::of_command(command).is_some(),
             CommandKind::Mirror => Mirror::of_command(command).is_some(),
-            CommandKind::NewGrants => RevokeNewGrants::of_command(command).is_some(),
+            CommandKind::NewGrants => JournalChange::of_command(command).is_some(),
             CommandKind::Succession => succession::of_command(command).is_some(),
         }
     }

@@ -12,6 +12,8 @@ mod services;
 mod timers;
 mod webhooks;
 
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -21,6 +23,14 @@ use crate::harness::process::{Node, component, directory, run_with, serve_comman
 use crate::harness::wait::Wait;
 
 const WAIT: Wait = Wait::up_to(Duration::from_secs(120)).every_ms(50);
+
+/// Compiles the library that shifts a process's clock by `CLOCK_SHIFT_S`, and returns its path.
+pub fn clock_library(folder: &Path) -> PathBuf {
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/delivery/shifted_clock.c");
+    let library = folder.join("clock.so");
+    run_with(Command::new("cc").args(["-shared", "-fPIC", source, "-o"]).arg(&library), b"").ok();
+    library
+}
 
 fn create(node: &Node, name: &str) {
     let courier = component("courier");

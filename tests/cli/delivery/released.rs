@@ -1,9 +1,6 @@
 //! Work that a killed node of a release left unfinished: timers, messages, a webhook, idempotency keys and a
 //! kept state. `write_pending` in `tests/released/make` shows the data.
 
-use std::path::Path;
-use std::process::Command;
-
 use standardwebhooks::Webhook;
 use tempfile::TempDir;
 
@@ -29,12 +26,7 @@ impl Pending {
 
     fn unpack(release: &Path) -> Pending {
         let folder = extract(release, "pending");
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/delivery/shifted_clock.c");
-        run_with(
-            Command::new("cc").args(["-shared", "-fPIC", source, "-o", "clock.so"]).current_dir(&folder),
-            b"",
-        )
-        .ok();
+        clock_library(folder.path());
         let facts = std::fs::read(folder.path().join("facts.json")).unwrap();
         Pending { folder, facts: serde_json::from_slice(&facts).unwrap() }
     }

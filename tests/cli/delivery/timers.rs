@@ -1,6 +1,7 @@
 //! Timers across failover, restart, upgrade and restore, and crashes that no client sees.
 
 use super::*;
+use crate::harness::process::LoggedProcess;
 
 #[test]
 fn timers_fire_once_and_never_early_while_leaders_are_killed() {
@@ -82,4 +83,25 @@ fn a_restored_copy_does_nothing_until_it_is_resumed() {
     }
     node.run(["outbox", "resume", "copy"]).ok();
     WAIT.until("the copy sends", || ask(&node, "b", "count") != count);
+}
+
+#[test]
+fn a_node_that_starts_with_a_clock_far_ahead_can_be_stopped_before_a_timer_fires() {
+    let root = directory();
+    let data = root.path().join("data");
+    let node = Node::serve(&data, &[]);
+    create(&node, "a");
+    apply(&node, "a", "after 86400000 note woken");
+    node.stop();
+
+    let mut command = serve_command(&data);
+    command.env("LD_PRELOAD", clock_library(root.path())).env("CLOCK_SHIFT_S", (365 * 86_400).to_string());
+    let ahead = LoggedProcess::spawn(&mut command, directory());
+    WAIT.until("the node warns", || ahead.output().contains("stop the node within 10 s"));
+    std::thread::sleep(Duration::from_secs(2));
+    drop(ahead);
+
+    let node = Node::serve(&data, &[]);
+    wait_outbox(&node, "a", &[("timers", 1)]);
+    assert!(log(&node, "a").iter().all(|row| !row.starts_with("woken")));
 }

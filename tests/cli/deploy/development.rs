@@ -44,6 +44,23 @@ fn a_save_rebuilds_only_its_machine_and_the_file_is_read_again() {
 }
 
 #[test]
+fn a_login_during_the_first_build_has_only_the_roles_of_the_file() {
+    let checkout = Checkout::new();
+    let start = || {
+        let mut command = program();
+        command.args(["module", "dev", "--no-checks"]).env("STATEHOUSE_CACHE_DIR", checkout.path("cache"));
+        Dev::start(command.env("PAYMENTS_SECRET", SECRET).current_dir(checkout.path("")))
+    };
+    start().next("configured");
+
+    checkout.write("shop/hold", "");
+    let dev = start();
+    let token = dev.run(&["login", "ann", "--dev"]).ok().to_owned();
+    dev.run(&["call", "shop", "open", "ann", "a", "--token", &token]).ok();
+    dev.run(&["call", "shop", "deposit", "ann", "5", "--token", &token]).failed(1, &["dev:ann", "deposit"]);
+}
+
+#[test]
 fn removed_tables_and_destinations_of_production_leave_the_node() {
     let checkout = Checkout::new();
     let for_development = ", dev = \"https://test.invalid\"";

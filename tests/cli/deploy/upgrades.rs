@@ -3,6 +3,7 @@
 use super::{Checkout, Node, Variant, assert_stopped, changes, run};
 use crate::harness::process::{assert_has, component};
 use crate::harness::wait::SOON;
+use crate::operations::standby::{start_standby, wait_current};
 
 #[test]
 fn a_faulty_version_of_one_machine_stops_the_whole_deployment() {
@@ -100,6 +101,43 @@ fn a_guard_takes_back_the_grants_that_came_with_the_module() {
     assert_has(run(&node, "role list").ok(), &["deposit"]);
     run(&node, "machine rollback shop").ok();
     assert_eq!(run(&node, "role list --json").json().to_string(), before);
+}
+
+#[test]
+fn a_rollback_revokes_the_same_grants_after_a_restore_and_a_promotion() {
+    let checkout = Checkout::new();
+    let archive = checkout.path("archive").display().to_string();
+    let node = Node::temporary(&["--backup", &archive, "--archive-log", "--archive-every", "200ms"]);
+    let grants = |node: &Node| run(node, "role list --json").json().to_string();
+    let roll_back = |node: &Node| {
+        assert_has(&grants(node), &["deposit"]);
+        run(node, "machine rollback shop").ok();
+        grants(node)
+    };
+    checkout.deploy(&node, "").ok();
+    let before = grants(&node);
+    node.run(["backup", &archive]).ok();
+    let standby = start_standby(&checkout.path(""), &archive);
+    wait_current(&standby);
+
+    checkout.save("shop/machine.bin", Variant::Good);
+    checkout.edit("\"email\"]", "\"email\", \"deposit\"]");
+    checkout.deploy(&node, "").ok();
+    node.run(["backup", &archive]).ok();
+    wait_current(&standby);
+
+    run(&node, "machine delete shop --yes").ok();
+    let copy = checkout.path("copy").display().to_string();
+    node.run(["restore", &archive, "--machine", "shop"]).ok();
+    node.run(["backup", &copy]).ok();
+    wait_current(&standby);
+    node.kill();
+    run(&standby, "cluster promote").ok();
+    assert_eq!(roll_back(&standby), before);
+
+    let restored = Node::temporary(&[]);
+    restored.run(["restore", &copy]).ok();
+    assert_eq!(roll_back(&restored), before);
 }
 
 #[test]

@@ -1,10 +1,14 @@
 //! Issuers: their tokens, their keys, and their way through restarts, backups and recoveries.
 
 use serde_json::{Value, json};
+use statehouse::proto::v1::commands_client::CommandsClient;
+use tonic::transport::Endpoint;
 
 use super::provider::{Provider, Shop, ask, key_set, now_seconds, send_as};
 use super::{join, run_as};
-use crate::harness::process::{Node, assert_has, directory, offline, write_file};
+use crate::etcd::with_metadata;
+use crate::harness::cluster::{ThreeNodes, ports, serve};
+use crate::harness::process::{LoggedProcess, Node, assert_has, directory, offline, write_file};
 use crate::harness::wait::SOON;
 use crate::http::wire::Events;
 
@@ -183,4 +187,26 @@ fn repeated_changes_do_no_harm_and_mistakes_are_named() {
     shop.run("auth disable").ok();
     assert_is_ann(&shop.node, &shop.provider.token(1, "ann"));
     assert_has(shop.run("doctor").text(), &["may do everything"]);
+}
+
+#[test]
+fn a_starting_node_opens_no_stream_for_a_token_whose_issuer_it_may_not_know_yet() {
+    let ports = std::sync::Arc::new([ports(), ports(), ports()]);
+    let own_ports = ports.clone();
+    let mut three = ThreeNodes::start_with(move |root, number| serve(root, number, &*own_ports));
+    three.create("kv", "builtin:kv");
+    (0..3).for_each(|number| three.kill(number));
+    let _alone = LoggedProcess::spawn(&mut serve(three.directory.path(), 2, &*ports), directory());
+
+    let bearer = format!("Bearer {}", Provider::start().token(1, "ann"));
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let endpoint = Endpoint::try_from(format!("http://{}", ports[2].client)).unwrap();
+    let channel = SOON
+        .until_ok("the node listens", || runtime.block_on(endpoint.connect()).map_err(|why| why.to_string()));
+    let queries = with_metadata(futures_util::stream::pending(), "authorization", &bearer);
+    let status = runtime.block_on(CommandsClient::new(channel).query_stream(queries)).unwrap_err();
+    assert!(
+        status.code() == tonic::Code::Unavailable && status.message().contains("is starting"),
+        "{status}"
+    );
 }

@@ -15,8 +15,7 @@ use super::{Backups, batch_of};
 use crate::access::{ApplicationChange, BindingAction};
 use crate::backup::rows::{self, END_OF_ROWS};
 use crate::backup::{ExportStep, LAST_GOOD_SNAPSHOT, PIECE_BYTES, SMALL_STATE_BYTES_MAX};
-use crate::catalog::created_machines;
-use crate::catalog::{BanChange, IssuerChange};
+use crate::catalog::{BanChange, GrantJournal, IssuerChange, JournalChange, created_machines};
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Index};
 use crate::machine::batch::AppliedState;
@@ -50,7 +49,7 @@ impl Backups {
                 let created = created_machines(&*self.catalog.replica.read_state().view)?;
                 let applied = 1 + created.saturating_sub(self.catalog.load().machines.len() as u64);
                 let followed = self.catalog.load().followed;
-                let manifest = self.manifest(wall_ms);
+                let manifest = self.manifest(wall_ms)?;
                 self.confirm_catalog_state().await?;
                 Ok(StepResponse {
                     manifest: Some(manifest),
@@ -68,8 +67,10 @@ impl Backups {
         }
     }
 
-    fn manifest(&self, wall_ms: u64) -> Manifest {
+    fn manifest(&self, wall_ms: u64) -> Result<Manifest, Error> {
         let catalog = self.catalog.load();
+        // Read after the roles, so that no grant of the backup lacks its event.
+        let journals = GrantJournal::all(&*self.catalog.replica.read_state().view)?;
         let machines = catalog.machines.values().filter(|record| record.ready).map(|record| SavedMachine {
             name: record.name.clone(),
             group: record.group,
@@ -108,11 +109,13 @@ impl Backups {
                 .chain(strangers.map(IssuerChange::command))
                 .chain(applications.map(ApplicationChange::command))
                 .chain(reserved.chain(bindings).map(BindingAction::command))
+                // Last, because restoring a grant adds an event to a journal.
+                .chain(journals.into_iter().map(|journal| JournalChange::Restore(journal).command()))
                 .collect(),
         };
         let destinations =
             catalog.destinations.values().map(|record| (record.name.clone(), record.encode_to_vec().into()));
-        Manifest {
+        Ok(Manifest {
             cluster: self.peers.cluster(),
             cluster_version: catalog.version().0,
             machines: machines.collect(),
@@ -121,7 +124,7 @@ impl Backups {
             destinations: destinations.collect(),
             wall_ms,
             ..Manifest::default()
-        }
+        })
     }
 
     /// The machine of a group. Its errors make the asking node try another replica.

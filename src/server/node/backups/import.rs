@@ -23,7 +23,9 @@ use crate::access::{
 };
 use crate::backup::rows::END_OF_ROWS;
 use crate::backup::{ImportStep, ResidentOptions, SeenIds};
-use crate::catalog::{BanChange, Change, Destination, IssuerChange, MachineRecord, ReplicaRecord};
+use crate::catalog::{
+    BanChange, Change, Destination, IssuerChange, JournalChange, MachineRecord, ReplicaRecord,
+};
 use crate::entry::{Entry, EntryKind, GroupLog, HardState, LogWrite, Membership};
 use crate::error::Error;
 use crate::id::{ClusterVersion, Digest, GroupId, Index, ReplicaId, Term};
@@ -467,6 +469,7 @@ impl Backups {
                 || ApplicationChange::of_command(record).is_some()
                 || BanChange::of_command(record).is_some()
                 || BindingAction::of_command(record).is_some()
+                || JournalChange::of_command(record).is_some()
         });
         for role in roles {
             let RoleRecord { name, grants } = RoleRecord::decode(role).map_err(malformed)?;

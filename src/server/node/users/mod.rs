@@ -23,7 +23,7 @@ use super::report::Reports;
 use super::requester::Requester;
 use super::router::Router;
 use crate::access::{self, RulesChange};
-use crate::catalog::{Change, MachineRecord, RevokeNewGrants};
+use crate::catalog::{Change, JournalChange, MachineRecord, RevokeNewGrants};
 use crate::error::Error;
 use crate::id::{ClusterVersion, Digest};
 
@@ -74,7 +74,8 @@ impl Users {
             return Ok(());
         }
 
-        let command = RevokeNewGrants { group: machine.group, module: module.0.to_vec() }.command();
+        let revocation = RevokeNewGrants { group: machine.group, module: module.0.to_vec() };
+        let command = JournalChange::Revoke(revocation).command();
         let (roles, index) = self.router.command_catalog(Requester::NONE, command).await?;
         if !roles.is_empty() {
             let roles = String::from_utf8_lossy(&roles);
