@@ -336,7 +336,7 @@ test-deploy: ## check the alerts, the dashboard, the systemd unit and the Helm c
 	tests/deploy/check
 
 # With another level than in Cargo.toml, cargo keeps this RocksDB apart from the prebuilt one.
-SELF_CONTAINED_BUILD := ROCKSDB_COMPILE=1 CARGO_INCREMENTAL=0 $(CARGO_TEST) --test public_paths --no-run \
+SELF_CONTAINED_BUILD := ROCKSDB_COMPILE=1 CARGO_INCREMENTAL=0 $(CARGO_TEST) --test storage_power_loss --no-run \
 	--config profile.dev.package.librocksdb-sys.opt-level=0
 
 .PHONY: test-package
@@ -391,7 +391,7 @@ lint-rust:
 	@.ci/prepare lint
 	cargo clippy --locked --workspace --all-targets -- -D warnings
 	cargo clippy --locked --workspace --test etcd -- -D warnings
-	tests/released/check-client
+	cargo clippy --locked --lib --no-default-features -- -D warnings
 	$(TOOLS)/bin/cargo-deny --locked --workspace check --hide-inclusion-graph bans licenses sources
 
 .PHONY: check-libraries

@@ -23,7 +23,7 @@ use statehouse::kv::Call;
 use statehouse::kv::messages::PutRequest;
 use statehouse::machine::batch::Operation;
 use statehouse::machine::outcome::Outcome;
-use statehouse::node::types::Consistency;
+use statehouse::messages::Consistency;
 use statehouse::trial::{Host, Inspected, START_MS, engine};
 use statehouse::wasm::{Codegen, Compiler};
 

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use process::{Cluster, apply, cpu_us, numbers, report};
 use statehouse::client::Client;
-use statehouse::node::types::Consistency;
+use statehouse::messages::Consistency;
 
 const CLIENTS: usize = 100;
 const COURIER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/guests/courier/courier.component.wasm");

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use criterion::{Criterion, criterion_group, criterion_main};
 use statehouse::kv::Call;
 use statehouse::kv::messages::{PutRequest, RangeRequest};
+use statehouse::messages::Consistency;
 use statehouse::node::Node;
 use statehouse::node::config::NodeConfig;
-use statehouse::node::types::Consistency;
 
 const KEYS: usize = 10_000;
 

@@ -16,7 +16,7 @@ use statehouse::client::Client;
 use statehouse::kv::Call;
 use statehouse::kv::messages::{PutRequest, RangeRequest};
 use statehouse::machine::outcome::Outcome;
-use statehouse::node::types::Consistency;
+use statehouse::messages::Consistency;
 
 /// Bytes of values in flight on the stream that fills the machine.
 const UNDER_WAY_BYTES: usize = 16 << 20;

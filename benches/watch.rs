@@ -15,8 +15,8 @@ use statehouse::kv::messages::PutRequest;
 use statehouse::machine::event::{EventKind, EventRows};
 use statehouse::machine::outcome::Context;
 use statehouse::machine::view::MemoryView;
+use statehouse::messages::{KeySpan, Selection, WatchSpec, Watched};
 use statehouse::node::config::NodeConfig;
-use statehouse::node::types::{KeySpan, Selection, WatchSpec, Watched};
 use statehouse::watch::{Bounds, Budget, HistoryView, Hub, Step, Watcher};
 use statehouse::{Node, time};
 

@@ -21,7 +21,7 @@ use statehouse::client::Client;
 use statehouse::kv::Call;
 use statehouse::kv::messages::PutRequest;
 use statehouse::machine::event::EventKind;
-use statehouse::node::types::{WatchSpec, Watched};
+use statehouse::messages::{WatchSpec, Watched};
 use statehouse::watch::KeySpan;
 use tokio::sync::mpsc;
 

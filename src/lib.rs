@@ -36,8 +36,6 @@
 
 // Without the feature `server`, the links to its items have no target.
 #![cfg_attr(not(feature = "server"), allow(rustdoc::broken_intra_doc_links))]
-// Without it, nothing uses the imports for the command line.
-#![cfg_attr(not(feature = "server"), allow(unused_imports))]
 
 // The documented interface. docs/architecture.md describes the modules behind it.
 pub use self::client::{
@@ -74,19 +72,32 @@ pub mod types;
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub mod cli;
-mod released;
-#[doc(hidden)]
-pub use self::released::*;
 
-// The other modules of the internal crates.
-use statehouse_internal_client::{address, diagnosis, messages};
+// The modules of the internal crates, for the command line, the tests and the benchmarks. Users are promised
+// only `client`, `error`, `id`, `machine::outcome` and `node::types`, which generated clients have named.
+#[doc(hidden)]
+pub use {
+    statehouse_internal_client::{access, address, client, diagnosis, messages, proto, tls, trace},
+    statehouse_internal_core::{error, id, machine, time},
+};
 #[cfg(feature = "server")]
-use {
-    statehouse_internal_core::{construct, memory},
-    statehouse_internal_runtime::{interface, json, tables},
-    statehouse_internal_server::{fd_limit, service},
+#[doc(hidden)]
+pub use {
+    statehouse_internal_consensus::raft,
+    statehouse_internal_core::{channel, memory},
+    statehouse_internal_disk::storage,
+    statehouse_internal_runtime::{interface, json, tables, trial, wasm},
+    statehouse_internal_server::{api, backup, bbolt, catalog, config, fd_limit, net, service, watch},
     statehouse_internal_toolchain as toolchain,
 };
+
+#[doc(hidden)]
+pub mod node {
+    #[cfg(feature = "server")]
+    pub use statehouse_internal_server::node::*;
+
+    pub use crate::messages as types;
+}
 
 /// Tests the examples in the documentation of the client that need a node.
 #[cfg(doctest)]

@@ -13,9 +13,9 @@ use std::process::{Command, Stdio};
 use bytes::Bytes;
 use harness::in_process::{get, put};
 use statehouse::machine::outcome::Outcome;
+use statehouse::messages::Consistency;
 use statehouse::node::Node;
 use statehouse::node::config::NodeConfig;
-use statehouse::node::types::Consistency;
 
 /// How often the node is killed.
 const CYCLES: u64 = 100;

@@ -8,7 +8,7 @@ use statehouse::client::Client;
 use statehouse::kv::Call;
 use statehouse::kv::messages::{PutRequest, RangeRequest};
 use statehouse::machine::outcome::Outcome;
-use statehouse::node::types::Consistency;
+use statehouse::messages::Consistency;
 
 use crate::process::{Node, cpu_us};
 

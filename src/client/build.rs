@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::{env, error, fs};
 
-use prost_build::{Config, Service, ServiceGenerator};
+use prost_build::Config;
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
 
 /// The directory that imports are relative to.
@@ -42,11 +42,6 @@ const SHARED: [&str; 27] = [
     "ClusterUpgrade",
 ];
 
-/// Messages that were released with `Eq` and `Hash`. prost no longer derives those, because the messages have
-/// gained a list of other messages. `HoldLogs` is such a part of `ExportRequest`.
-const HASHABLE: [&str; 4] =
-    ["v1.Machine", "v1.UpgradeMachineResponse", "backup.v1.ExportRequest", "backup.v1.HoldLogs"];
-
 /// Messages that the module `access` stores as they are sent, with its names for them.
 const OF_ACCESS: [(&str, &str); 3] =
     [("Grant", "RoleGrant"), ("UserLimits", "UserLimits"), ("Right", "Right")];
@@ -75,12 +70,6 @@ const OF_THE_MACHINE: [&str; 16] = [
 /// server for them.
 const SERVED_RAW: [&str; 2] = ["KV", "Watch"];
 
-/// Services that have gained methods since a release. Their server traits have defaults, so that
-/// implementations written for that release still compile. Not for services that stream responses: tonic's
-/// defaults change the signatures of those methods.
-const EXTENDED: [&str; 7] =
-    ["Backups", "Balancing", "Destinations", "Machines", "Members", "Modules", "Rehearsals"];
-
 type Done = Result<(), Box<dyn error::Error>>;
 
 fn main() -> Done {
@@ -99,9 +88,6 @@ fn statehouse(out: &Path) -> Done {
         let (wire, own) = (format!(".statehouse.v1.{message}"), format!("crate::messages::{message}"));
         generator = generator.extern_path(wire, own);
     }
-    for message in HASHABLE {
-        generator = generator.type_attribute(format!(".statehouse.{message}"), "#[derive(Eq, Hash)]");
-    }
     for (message, own) in OF_ACCESS {
         generator =
             generator.extern_path(format!(".statehouse.v1.{message}"), format!("crate::access::{own}"));
@@ -113,21 +99,8 @@ fn statehouse(out: &Path) -> Done {
     let mut config = Config::new();
     // They have secrets.
     config.skip_debug([".statehouse.access.v1.Hook", ".statehouse.access.v1.OauthClient"]);
-    config.service_generator(Box::new(Services));
-    // Without these two, tonic replaces the generator of services with its own.
-    generator.build_client(false).build_server(false).compile_fds_with_config(files, config)?;
+    generator.compile_fds_with_config(files, config)?;
     Ok(())
-}
-
-/// tonic's generator of clients and servers, with default methods for the [`EXTENDED`] services.
-struct Services;
-
-impl ServiceGenerator for Services {
-    fn generate(&mut self, service: Service, code: &mut String) {
-        let has_defaults = EXTENDED.contains(&service.name.as_str());
-        let builder = tonic_prost_build::configure().generate_default_stubs(has_defaults);
-        builder.service_generator().generate(service, code);
-    }
 }
 
 /// Generates the code for etcd's services: first everything except the raw services, then clients for those.

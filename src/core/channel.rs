@@ -65,7 +65,6 @@ impl<T> Sender<T> {
     }
 
     /// Queues `item` without waking a receiver.
-    #[doc(hidden)]
     pub fn send_quietly(&self, item: T) -> Result<(), Closed<T>> {
         let mut contents = self.queue.contents.lock();
         if contents.receivers == 0 {
@@ -98,13 +97,11 @@ impl<T> Receiver<T> {
     }
 
     /// Waits for items, at most for `timeout`, and leaves them queued.
-    #[doc(hidden)]
     pub fn wait(&self, timeout: Duration) {
         self.take(&mut Vec::new(), 0, timeout);
     }
 
     /// Appends all queued items to `taken`, without waiting.
-    #[doc(hidden)]
     pub fn take_ready(&self, taken: &mut Vec<T>) {
         taken.extend(self.queue.contents.lock().items.drain(..));
     }

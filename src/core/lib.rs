@@ -4,7 +4,6 @@
 
 #[cfg(feature = "server")]
 pub mod channel;
-mod construct;
 pub mod entry;
 pub mod error;
 pub mod id;

@@ -9,6 +9,4 @@ pub mod tables;
 pub mod trial;
 pub mod wasm;
 
-use statehouse_internal_core::{
-    construct, error, id, kv, kv_requests, limit, machine, memory, priority, time,
-};
+use statehouse_internal_core::{error, id, kv, kv_requests, limit, machine, memory, priority, time};

@@ -26,10 +26,8 @@ pub const PEER_ADDRESS: &str = "127.0.0.1:7071";
 /// Default machine that serves etcd clients.
 pub const ETCD_MACHINE: &str = "kv";
 /// Default time for which a node holds the cluster's version after an upgrade of Statehouse.
-#[doc(hidden)]
 pub const VERSION_HOLD: Duration = Duration::from_secs(3 * 86_400);
 /// The longest such time.
-#[doc(hidden)]
 pub const VERSION_HOLD_MS_MAX: u64 = 365 * 86_400_000;
 
 /// The addresses that a node listens on, as `host:port`. For port 0 the system chooses a free port.
@@ -413,7 +411,6 @@ impl ConfigFile {
     }
 
     /// Like [`parse`](ConfigFile::parse), with the keys that have no field here.
-    #[doc(hidden)]
     pub fn parse_all(text: &str) -> Result<(ConfigFile, LaterSettings), ConfigErrors> {
         let (root, syntax) = DeTable::parse_recoverable(text);
         let mut reader = ConfigReader { text, errors: Vec::new(), later: LaterSettings::default() };
@@ -731,7 +728,6 @@ pub fn is_unspecified(address: &str) -> bool {
 
 /// Whether other computers can reach a node that listens on `address` (`host:port`). False for a name that
 /// cannot be resolved, on which no node can listen.
-#[doc(hidden)]
 pub fn is_exposed(address: &str) -> bool {
     address.to_socket_addrs().is_ok_and(|mut found| found.any(|it| !it.ip().to_canonical().is_loopback()))
 }

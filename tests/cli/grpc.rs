@@ -17,7 +17,7 @@ use rustix::process::Signal;
 use statehouse::client::Client;
 use statehouse::error::Error;
 use statehouse::machine::outcome::Outcome;
-use statehouse::node::types::Consistency;
+use statehouse::messages::Consistency;
 use statehouse::proto::v1;
 use statehouse::proto::v1::commands_client::CommandsClient;
 use statehouse::proto::v1::modules_client::ModulesClient;

@@ -23,7 +23,7 @@ use prost_reflect::DescriptorPool;
 use statehouse::client::Client;
 use statehouse::error::Error;
 use statehouse::kv::Call;
-use statehouse::node::types::{Consistency, KeySpan, WatchSpec, Watched};
+use statehouse::messages::{Consistency, KeySpan, WatchSpec, Watched};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};

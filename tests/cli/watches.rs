@@ -11,7 +11,7 @@ use statehouse::error::Error;
 use statehouse::id::Revision;
 use statehouse::kv::Call;
 use statehouse::kv::messages::{KeyValue, PutRequest, RequestOp, TxnRequest};
-use statehouse::node::types::{KeySpan, WatchSpec, Watched};
+use statehouse::messages::{KeySpan, WatchSpec, Watched};
 use statehouse::proto::v1;
 use statehouse::proto::v1::create_watch::Keys;
 use statehouse::proto::v1::watch_request::Request as Asked;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use statehouse::id::Digest;
+use statehouse::messages::{Consistency, Push};
 use statehouse::node::config::{CompileIn, NodeConfig};
-use statehouse::node::types::{Consistency, Push};
 use tempfile::TempDir;
 
 use super::upgrades::push;

@@ -6,8 +6,8 @@ use std::path::Path;
 use statehouse::error::Error;
 use statehouse::id::{GroupId, Index};
 use statehouse::machine::view::Table;
+use statehouse::messages::{Consistency, Verified};
 use statehouse::node::Node;
-use statehouse::node::types::{Consistency, Verified};
 
 use super::three_with_kv;
 use crate::harness::damage::{change_state, damage_hash};

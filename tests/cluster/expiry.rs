@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use statehouse::kv::Call;
 use statehouse::kv::messages::{PutRequest, RangeRequest, TxnRequest};
-use statehouse::node::types::Consistency;
+use statehouse::messages::Consistency;
 use statehouse::{Node, Outcome};
 
 use super::three_with_kv;

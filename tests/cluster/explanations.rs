@@ -7,8 +7,8 @@ use statehouse::error::Error;
 use statehouse::id::Index;
 use statehouse::kv::Call;
 use statehouse::kv::messages::{RequestOp, TxnRequest};
+use statehouse::messages::Explanation;
 use statehouse::node::Node;
-use statehouse::node::types::Explanation;
 
 use super::divergence::{cluster_and_follower, damage_value, halted};
 use crate::harness::damage::damage_hash;

@@ -25,9 +25,9 @@ use harness::in_process::{Cluster, get, put, serves};
 use harness::wait::Wait;
 use statehouse::error::Error;
 use statehouse::id::Index;
+use statehouse::messages::{Consistency, NodeReport, ReplicaLog};
 use statehouse::node::Node;
 use statehouse::node::config::NodeConfig;
-use statehouse::node::types::{Consistency, NodeReport, ReplicaLog};
 
 const WAIT: Wait = Wait::up_to(Duration::from_secs(60));
 

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use statehouse::node::types::Consistency;
+use statehouse::messages::Consistency;
 
 use super::three_with_kv;
 use crate::harness::in_process::{copy, get, put};

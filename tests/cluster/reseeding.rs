@@ -10,8 +10,8 @@ use statehouse::id::Index;
 use statehouse::kv::Call;
 use statehouse::kv::messages::RangeRequest;
 use statehouse::machine::outcome::Outcome;
+use statehouse::messages::Consistency;
 use statehouse::node::Node;
-use statehouse::node::types::Consistency;
 
 use super::compilation::COUNTER;
 use super::divergence::{cluster_and_follower, damage_value, halted};

@@ -10,7 +10,7 @@ use statehouse::error::Error;
 use statehouse::kv::Call;
 use statehouse::kv::messages::RangeRequest;
 use statehouse::machine::batch::SequenceInfo;
-use statehouse::node::types::{Applied, Consistency};
+use statehouse::messages::{Applied, Consistency};
 
 use super::{WAIT, flush_often, outgrow_the_log, three_with_kv};
 use crate::harness::in_process::{Cluster, get, put};

@@ -10,8 +10,8 @@ use statehouse::error::Error;
 use statehouse::id::{Digest, Index};
 use statehouse::machine::guest::World;
 use statehouse::machine::outcome::{HostCode, Outcome};
+use statehouse::messages::{Consistency, Push, QueryResponse};
 use statehouse::node::Node;
-use statehouse::node::types::{Consistency, Push, QueryResponse};
 
 use super::WAIT;
 use super::upgrades::text;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use statehouse::Node;
 use statehouse::error::Error;
-use statehouse::node::types::Consistency;
+use statehouse::messages::Consistency;
 use tokio::sync::RwLock;
 use tokio::task::JoinHandle;
 

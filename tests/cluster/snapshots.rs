@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use statehouse::id::{Digest, Index};
+use statehouse::messages::Consistency;
 use statehouse::node::Node;
 use statehouse::node::config::NodeConfig;
-use statehouse::node::types::Consistency;
 
 use super::upgrades::{counts, keeps_letter, push};
 use crate::harness::in_process::{Cluster, serves};

@@ -6,8 +6,8 @@ use statehouse::error::Error;
 use statehouse::id::{Index, Revision};
 use statehouse::kv::Call;
 use statehouse::kv::messages::{RangeRequest, RequestOp, TxnRequest};
+use statehouse::messages::{Consistency, KeySpan, ReplicaLog, WatchSpec};
 use statehouse::node::Node;
-use statehouse::node::types::{Consistency, KeySpan, ReplicaLog, WatchSpec};
 
 use super::divergence::{damage_value, halted};
 use super::flush_often;

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use statehouse::error::Error;
 use statehouse::id::{Digest, Index};
+use statehouse::messages::{Consistency, Push};
 use statehouse::node::Node;
-use statehouse::node::types::{Consistency, Push};
 
 use crate::harness::in_process::{Cluster, serves};
 

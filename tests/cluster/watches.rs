@@ -9,7 +9,7 @@ use statehouse::error::Error;
 use statehouse::id::Revision;
 use statehouse::kv::Call;
 use statehouse::kv::messages::PutRequest;
-use statehouse::node::types::{Consistency, KeySpan, WatchEvents, WatchSpec, Watched};
+use statehouse::messages::{Consistency, KeySpan, WatchEvents, WatchSpec, Watched};
 use statehouse::node::watches::Watch;
 use tokio::sync::RwLock;
 

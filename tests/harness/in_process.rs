@@ -10,9 +10,9 @@ use statehouse::error::Error;
 use statehouse::id::StateHash;
 use statehouse::kv::Call;
 use statehouse::kv::messages::{PutRequest, RangeRequest};
+use statehouse::messages::Consistency;
 use statehouse::node::Node;
 use statehouse::node::config::{Join, NodeConfig, PeerConfig};
-use statehouse::node::types::Consistency;
 
 use super::wait::Wait;
 

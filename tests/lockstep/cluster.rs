@@ -16,7 +16,7 @@ use statehouse::error::Error;
 use statehouse::id::{Index, NodeId, StateHash};
 use statehouse::kv::Call;
 use statehouse::kv::messages::RangeRequest;
-use statehouse::node::types::Consistency;
+use statehouse::messages::Consistency;
 use tempfile::TempDir;
 
 use super::hardware::Hardware;

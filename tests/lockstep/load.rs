@@ -12,7 +12,7 @@ use statehouse::kv::messages::{
     Compare, CompareResult, PutRequest, RangeRequest, RequestOp, Response, TargetUnion, TxnRequest,
 };
 use statehouse::machine::outcome::Outcome;
-use statehouse::node::types::Consistency;
+use statehouse::messages::Consistency;
 use tokio::task::JoinHandle;
 
 use super::cluster::{Cluster, MACHINE, NODES};

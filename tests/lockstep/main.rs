@@ -46,7 +46,7 @@ use sessions::Counters;
 use statehouse::id::Index;
 use statehouse::kv::Call;
 use statehouse::kv::messages::PutRequest;
-use statehouse::node::types::Consistency;
+use statehouse::messages::Consistency;
 use tokio::sync::{Mutex, MutexGuard};
 
 /// Cycles in `make test`. Each has one fault, so that they include each kind three times and end soon.

@@ -18,7 +18,7 @@ use statehouse::kv::messages::{
 };
 use statehouse::machine::event::EventKind;
 use statehouse::machine::outcome::Outcome;
-use statehouse::node::types::{KeySpan, Selection, WatchEvents, WatchSpec, Watched};
+use statehouse::messages::{KeySpan, Selection, WatchEvents, WatchSpec, Watched};
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 use tokio::task::JoinHandle;
 

@@ -10,7 +10,7 @@ use statehouse::kv::Call;
 use statehouse::kv::messages::{PutRequest, RangeRequest};
 use statehouse::machine::batch::SequenceInfo;
 use statehouse::machine::outcome::Outcome;
-use statehouse::node::types::Consistency;
+use statehouse::messages::Consistency;
 use tokio::task::JoinHandle;
 
 use super::cluster::{Cluster, MACHINE, WAIT, WAIT_TIMEOUT};

@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use statehouse::machine::outcome::{HostCode, Outcome};
+use statehouse::messages::Consistency;
 use statehouse::node::Node;
-use statehouse::node::types::Consistency;
 
 use super::guests::*;
 

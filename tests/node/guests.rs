@@ -4,9 +4,9 @@ use bytes::Bytes;
 use statehouse::error::Error;
 use statehouse::id::Digest;
 use statehouse::machine::outcome::Outcome;
+use statehouse::messages::{Applied, Consistency, ModuleInfo, Push, ReplicaInfo};
 use statehouse::node::Node;
 use statehouse::node::config::NodeConfig;
-use statehouse::node::types::{Applied, Consistency, ModuleInfo, Push, ReplicaInfo};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 

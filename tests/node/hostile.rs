@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use statehouse::error::Error;
 use statehouse::machine::outcome::{HostCode, Outcome};
+use statehouse::messages::Consistency;
 use statehouse::node::Node;
-use statehouse::node::types::Consistency;
 
 use super::guests::*;
 

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use statehouse::error::Error;
+use statehouse::messages::Applied;
 use statehouse::node::Node;
-use statehouse::node::types::Applied;
 use tokio::task::JoinHandle;
 
 use super::guests::*;

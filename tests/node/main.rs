@@ -4,7 +4,6 @@ mod bound_settings;
 mod deletion;
 mod examples;
 mod exhaustion;
-mod former_programs;
 mod guests;
 #[path = "../harness/mod.rs"]
 mod harness;
@@ -21,9 +20,9 @@ mod watches;
 use bytes::Bytes;
 use statehouse::id::{Digest, Index};
 use statehouse::machine::outcome::Outcome;
+use statehouse::messages::{Consistency, Push, World};
 use statehouse::node::Node;
 use statehouse::node::config::NodeConfig;
-use statehouse::node::types::{Consistency, Push, World};
 
 use guests::{WAIT, create_kv, get, must_put};
 use harness::in_process::put;

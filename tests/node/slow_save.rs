@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use statehouse::error::Error;
+use statehouse::messages::Consistency;
 use statehouse::node::Node;
 use statehouse::node::config::NodeConfig;
-use statehouse::node::types::Consistency;
 
 use super::guests::*;
 

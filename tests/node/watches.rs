@@ -9,8 +9,8 @@ use statehouse::id::Revision;
 use statehouse::kv::Call;
 use statehouse::kv::messages::{DeleteRangeRequest, KeyValue};
 use statehouse::machine::event::EventKind;
+use statehouse::messages::{KeySpan, Selection, WatchEvents, WatchSpec, Watched};
 use statehouse::node::Node;
-use statehouse::node::types::{KeySpan, Selection, WatchEvents, WatchSpec, Watched};
 use statehouse::node::watches::Watch;
 
 use super::guests::*;

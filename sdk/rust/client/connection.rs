@@ -10,11 +10,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use statehouse::client::{AutoSession, ClientWatch, KeptLease, SessionOptions};
-use statehouse::error::Error;
-use statehouse::id::{Index, Revision};
-use statehouse::machine::outcome::{HostCode, Outcome, Refusal};
-use statehouse::node::types::{Applied, Consistency, KeySpan, WatchSpec, Watched};
+use statehouse::types::HostCode;
+use statehouse::{
+    Applied, AutoSession, ClientWatch, Consistency, Error, Index, KeptLease, KeySpan, Outcome, Refusal, Revision,
+    SessionOptions, WatchSpec, Watched,
+};
 use statehouse::{Client, LiveQueries, LiveQuery, QueryResponse};
 use statehouse_codec::{Mode, Object, Type, decode, encode_call};
 

@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 
 use crate::cli::input::confirmation::confirm;
 use crate::cli::{Global, lifecycle, message_effects, output};
-use crate::construct;
 use crate::messages::MessageEffects;
 use crate::node::{Recovery, SurvivingMachine};
 
@@ -37,9 +36,9 @@ impl Recover {
         lifecycle::prepare_for(&self.data_dir)?;
         let recovery = Recovery::examine(&self.data_dir)?;
         // Damage in one machine must not keep the others from being recovered.
-        let effects = recovery.message_effects().unwrap_or_else(|why| {
-            construct!(MessageEffects { pairs: Vec::new(), unchecked: vec![why.to_string()] })
-        });
+        let effects = recovery
+            .message_effects()
+            .unwrap_or_else(|why| MessageEffects { pairs: Vec::new(), unchecked: vec![why.to_string()] });
         if global.json { output::json(&as_json(&recovery, &effects)) } else { print(&recovery) }?;
         super::backup::warn(&message_effects::lines(&effects));
         if self.dry_run {

@@ -11,7 +11,6 @@ use crate::backup::{OnProgress, RestorePlan};
 use crate::catalog::Destination;
 use crate::cli::lifecycle::NODE_NAME;
 use crate::client::Client;
-use crate::construct;
 use crate::id::ClusterVersion;
 use crate::machine::outbox::Accounts;
 use crate::messages::backup::Manifest;
@@ -43,7 +42,7 @@ pub async fn preview(
     let has_accounts = others.iter().any(|other| !other.peers.is_empty());
     let joins_others = plan.machines.len() == 1 && !others.is_empty();
     if plan.is_consistent && !has_accounts && !joins_others && !plan.is_partial() {
-        return Ok(construct!(MessageEffects { pairs: Vec::new(), unchecked }));
+        return Ok(MessageEffects { pairs: Vec::new(), unchecked });
     }
     let reads = stream::iter(0..plan.machines.len()).map(|at| plan.saved_accounts(&plan.machines[at]));
     let mut earlier: Vec<Accounts> = reads.buffered(READS_AT_A_TIME).try_collect().await?;
@@ -75,7 +74,7 @@ pub async fn preview(
         // The cluster may well have the room that this computer lacks.
         let directory = std::env::temp_dir();
         unchecked.push(format!("cannot replay the log in {} (TMPDIR): {why:#}", directory.display()));
-        return Ok(construct!(MessageEffects { pairs: Vec::new(), unchecked }));
+        return Ok(MessageEffects { pairs: Vec::new(), unchecked });
     }
     unchecked.extend(plan.missing_receivers(&earlier, present));
     let pairs = if plan.is_copy() && running.is_some() {
@@ -84,7 +83,7 @@ pub async fn preview(
     } else {
         PairEffect::of_restore(&earlier, &others)
     };
-    Ok(construct!(MessageEffects { pairs, unchecked }))
+    Ok(MessageEffects { pairs, unchecked })
 }
 
 /// Warns of a copy that has used its outbox. Only its module knows which timers and replies send messages.

@@ -15,7 +15,6 @@ pub use self::pausing::paused_notices;
 use super::input::confirmation::confirm;
 use super::{Global, duration, output};
 use crate::client::Client;
-use crate::construct;
 use crate::error::Error;
 use crate::id::LogTime;
 use crate::json::bytes_json;
@@ -335,7 +334,7 @@ impl Repairer<'_> {
     }
 
     async fn sweep(&self, failed_only: bool) -> anyhow::Result<()> {
-        let (mut next, mut count) = (Some(construct!(OutboxSweep { failed_only })), 0);
+        let (mut next, mut count) = (Some(OutboxSweep { failed_only, ..OutboxSweep::default() }), 0);
         while next.is_some() {
             let change = self.send(Vec::new(), next, count).await?;
             (next, count) = (change.next, count + change.ids.len());

@@ -31,7 +31,6 @@ pub struct UserIdentity {
 
 impl UserIdentity {
     /// Fails if the user's token, which expires at `expires_ms`, has expired at `now_ms`.
-    #[doc(hidden)]
     pub fn check_expiry(&self, expires_ms: u64, now_ms: u64) -> Result<(), String> {
         match expires_ms <= now_ms {
             true => Err(format!("the token of {:?} has expired: log in again", self.user)),
@@ -66,7 +65,6 @@ impl Rules {
 
     /// A user with these roles and an empty record: an end user, or a caller without a token. One that
     /// belongs to an environment has no rights outside it, whatever the roles grant.
-    #[doc(hidden)]
     pub fn holder_of<'r>(&'r self, roles: &'r [String], environment: Option<&'r str>) -> User<'r> {
         static EMPTY: LazyLock<UserRecord> = LazyLock::new(UserRecord::default);
         User { rules: self, record: &EMPTY, roles, environment }
@@ -90,7 +88,6 @@ impl Rules {
     }
 
     /// Like [`check_token`](Rules::check_token), and also returns when the token expires.
-    #[doc(hidden)]
     pub fn check_token_with_expiry(
         &self,
         token: &str,
@@ -104,7 +101,6 @@ impl Rules {
     }
 
     /// The user whom `change` takes from the administrators, if all that remain lack a password.
-    #[doc(hidden)]
     pub fn last_administrator_with_password<'c>(&self, change: &'c RulesChange) -> Option<&'c str> {
         let name = match change {
             RulesChange::RemoveUser(user) => user,

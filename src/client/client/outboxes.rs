@@ -221,14 +221,12 @@ fn explain_absence(error: Error) -> Error {
     }
 }
 
-#[doc(hidden)]
 impl From<RequestRules> for v1::RequestRules {
     fn from(RequestRules { allow, allow_headers, response_bytes, retry, .. }: RequestRules) -> Self {
         Self { allow, allow_headers, response_bytes, retry }
     }
 }
 
-#[doc(hidden)]
 impl From<v1::RequestRules> for RequestRules {
     fn from(v1::RequestRules { allow, allow_headers, response_bytes, retry }: v1::RequestRules) -> Self {
         Self { allow, allow_headers, response_bytes, retry, ..Self::default() }

@@ -16,7 +16,6 @@ pub type ExportStep = export_request::Step;
 pub type ImportStep = import_request::Step;
 
 /// A change of a cluster's fence.
-#[doc(hidden)]
 pub type FenceChange = change_fence_request::Change;
 
 /// The largest request or response of a step, which bounds the users and roles in a backup.
@@ -31,7 +30,6 @@ pub trait BackupEndpoint: Sync {
     fn import(&self, step: ImportStep) -> impl Future<Output = Result<StepResponse, Error>> + Send;
 
     /// The accounts of other machines with these, and the reasons why some may be missing.
-    #[doc(hidden)]
     fn read_accounts(
         &self,
         _machines: Vec<String>,
@@ -41,13 +39,11 @@ pub trait BackupEndpoint: Sync {
     }
 
     /// The cluster's fence and history; with `confirm`, as a majority knows them.
-    #[doc(hidden)]
     fn describe_fence(&self, _confirm: bool) -> impl Future<Output = Result<FenceStatus, Error>> + Send {
         std::future::ready(Err(without_fences()))
     }
 
     /// Changes them, and returns the result.
-    #[doc(hidden)]
     fn change_fence(&self, _change: FenceChange) -> impl Future<Output = Result<FenceStatus, Error>> + Send {
         std::future::ready(Err(without_fences()))
     }
@@ -78,27 +74,23 @@ impl Manifest {
     }
 
     /// The time of day from which on the backup serves for a restore.
-    #[doc(hidden)]
     pub fn moment_ms(&self) -> u64 {
         if self.wall_ms == 0 { self.time_ms } else { self.wall_ms }
     }
 
     /// Whether the archived log after the backup is kept for it. A single machine that was saved without an
     /// archive keeps none: no schedule would ever prune that backup.
-    #[doc(hidden)]
     pub fn keeps_log(&self) -> bool {
         let is_unknown = self.wall_ms == 0;
         self.only.is_empty() || self.archives_log || is_unknown
     }
 
     /// Whether all nodes know the steps for many machines, which release 0.2.0 lacks.
-    #[doc(hidden)]
     pub fn has_bulk_steps(&self) -> bool {
         ClusterVersion(self.cluster_version) > ClusterVersion::BACKUPS
     }
 
     /// Whether both have the same machines, modules, destinations, users and roles.
-    #[doc(hidden)]
     pub fn has_catalog_of(&self, other: &Manifest) -> bool {
         let groups = |of: &Manifest| Vec::from_iter(of.machines.iter().map(|machine| machine.group));
         let digests = |of: &Manifest| Vec::from_iter(of.modules.iter().map(|module| module.digest.clone()));
@@ -113,14 +105,12 @@ impl Manifest {
         self.contents().map(|content| content.bytes).sum()
     }
 
-    #[doc(hidden)]
     pub fn contents(&self) -> impl Iterator<Item = &Content> {
         let states = self.machines.iter().filter_map(|machine| machine.state.as_ref());
         states.chain(self.modules.iter().filter_map(|module| module.component.as_ref()))
     }
 
     /// Whether both are of the same cluster, and of the same machine if they have only one.
-    #[doc(hidden)]
     pub fn is_in_series_with(&self, other: &Manifest) -> bool {
         (self.cluster, &self.only) == (other.cluster, &other.only)
     }

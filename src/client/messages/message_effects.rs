@@ -9,7 +9,6 @@ use crate::machine::outbox::{Accounts, Inbox, NumberSet, PeerAccount};
 
 /// The effects of a restore, a rollback or a deletion on the messages between machines.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct MessageEffects {
     /// The pairs of machines that will disagree, by sender and receiver.
     #[prost(message, repeated, tag = "1")]
@@ -21,7 +20,6 @@ pub struct MessageEffects {
 
 /// The messages on which a sender and a receiver will disagree.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct PairEffect {
     /// The name of the sender.
     #[prost(string, tag = "1")]

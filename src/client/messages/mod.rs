@@ -423,7 +423,6 @@ pub struct Behind {
 
 /// An upgrade of Statehouse, as one node knows it. It is finalized if both versions are equal.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct ClusterUpgrade {
     /// The cluster's version.
     #[prost(uint64, tag = "1")]
@@ -559,22 +558,3 @@ pub struct Push {
     /// The bytes.
     pub bytes: Bytes,
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `JoinResponse`")]
-pub type Invitation = JoinResponse;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `JoinRequest`")]
-pub type Introduction = JoinRequest;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `NodeOverview`")]
-pub type Surveyed = NodeOverview;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `QueryResponse`")]
-pub type Answered = QueryResponse;
-
-#[doc(hidden)]
-pub use crate::messages::JoinTarget as Introducer;

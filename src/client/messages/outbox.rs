@@ -6,7 +6,6 @@ use prost::Message;
 
 /// The counters of a machine's outbox.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct OutboxStatus {
     /// Whether no timer fires and nothing is delivered.
     #[prost(bool, tag = "1")]
@@ -42,7 +41,6 @@ pub struct OutboxStatus {
 
 impl OutboxStatus {
     /// The number of waiting and failed entries.
-    #[doc(hidden)]
     pub fn entries(&self) -> u64 {
         self.timers + self.messages + self.webhooks + self.failed
     }
@@ -50,7 +48,6 @@ impl OutboxStatus {
 
 /// Why a lane makes no progress. A lane has the timers and replies, or the entries for one target.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct OutboxObstacle {
     /// `timer`, `message` or `webhook`.
     #[prost(string, tag = "1")]
@@ -65,7 +62,6 @@ pub struct OutboxObstacle {
 
 impl OutboxObstacle {
     /// The lane in words, such as `messages to stock`.
-    #[doc(hidden)]
     pub fn lane(&self) -> String {
         match self.target.is_empty() {
             true => format!("{}s", self.kind),
@@ -76,7 +72,6 @@ impl OutboxObstacle {
 
 /// The crashes of inputs that no client sent, in the life of a machine.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct UnattendedCrashes {
     /// Their number.
     #[prost(uint64, tag = "1")]
@@ -97,7 +92,6 @@ pub struct UnattendedCrashes {
 
 /// A timer, message, webhook or reply.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct OutboxEntry {
     /// Its id, which is unique within the machine.
     #[prost(uint64, tag = "1")]
@@ -142,7 +136,6 @@ pub struct OutboxEntry {
 
 /// A page of the failed or of the waiting entries.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct OutboxPage {
     /// The counters of the whole outbox.
     #[prost(message, optional, tag = "1")]
@@ -157,7 +150,6 @@ pub struct OutboxPage {
 
 /// The position of a change of many entries, which takes one page at a time.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct OutboxSweep {
     /// Whether it changes only the failed entries.
     #[prost(bool, tag = "1")]
@@ -172,7 +164,6 @@ pub struct OutboxSweep {
 
 /// The entries of one change.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct OutboxChange {
     /// Their ids before the change.
     #[prost(uint64, repeated, tag = "1")]

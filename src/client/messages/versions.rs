@@ -8,7 +8,6 @@ use super::MessageEffects;
 
 /// The ways back from a machine's last upgrade.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct VersionStatus {
     /// The module that the machine runs.
     #[prost(string, tag = "1")]
@@ -41,7 +40,6 @@ pub struct VersionStatus {
 
 /// The state that is kept from before an upgrade.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct KeptStateStatus {
     /// The index of the upgrade.
     #[prost(uint64, tag = "1")]
@@ -65,7 +63,6 @@ pub struct KeptStateStatus {
 
 /// A guard, which counts the crashes after an upgrade.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct GuardStatus {
     /// The time at which it ends, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "1")]
@@ -80,7 +77,6 @@ pub struct GuardStatus {
 
 /// The alarm of a guard that has fired.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct AlarmStatus {
     /// The index of the guard's rollback.
     #[prost(uint64, tag = "1")]
@@ -101,7 +97,6 @@ pub struct AlarmStatus {
 
 /// A machine's creation, or a change of its module.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct HistoryEntry {
     /// Its index; 0 for the creation.
     #[prost(uint64, tag = "1")]
@@ -125,7 +120,6 @@ pub struct HistoryEntry {
 
 /// The keys that a rollback of the state would change. They are counted up to a limit.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct LostKeys {
     /// The keys that were added since the upgrade.
     #[prost(uint64, tag = "1")]
@@ -146,7 +140,6 @@ pub struct LostKeys {
 
 impl LostKeys {
     /// The number of all keys that were counted.
-    #[doc(hidden)]
     pub fn count(&self) -> u64 {
         self.added + self.changed + self.deleted
     }
@@ -154,7 +147,6 @@ impl LostKeys {
 
 /// A key that differs from the kept state.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct LostKey {
     /// Its first 256 bytes.
     #[prost(bytes = "bytes", tag = "1")]
@@ -169,7 +161,6 @@ pub struct LostKey {
 
 /// The effects that a rollback would have.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct RollbackPreview {
     /// The present status.
     #[prost(message, required, tag = "1")]
@@ -196,7 +187,6 @@ pub struct RollbackPreview {
 
 /// The effects of a rollback of the state, or of a deletion, on other machines, destinations and clients.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct ExternalEffects {
     /// The messages that are lost or repeated, by pair of machines.
     #[prost(message, required, tag = "1")]
@@ -214,7 +204,6 @@ pub struct ExternalEffects {
 
 /// The effects on the entries of one kind for one target.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
-#[non_exhaustive]
 pub struct OutboxEffects {
     /// `timer`, `message`, `webhook` or `reply`.
     #[prost(string, tag = "1")]

@@ -52,7 +52,6 @@ impl TlsClient {
     }
 
     /// Reads the files for connections to other nodes, which must have one of `names` if there are any.
-    #[doc(hidden)]
     pub fn for_peers(files: TlsFiles, names: Vec<String>) -> Result<TlsClient, Error> {
         let make = move |contents: &TlsContents| {
             contents.check_for_peer(&names)?;
@@ -62,7 +61,6 @@ impl TlsClient {
     }
 
     /// Reloads the files if they have changed, and returns what the next connection would use.
-    #[doc(hidden)]
     pub fn status(&self) -> TlsStatus {
         self.config.status()
     }

@@ -86,7 +86,6 @@ impl TlsServer {
     }
 
     /// Reads the files for connections from other nodes, which must have one of `names` if there are any.
-    #[doc(hidden)]
     pub fn for_peers(files: TlsFiles, names: Vec<String>) -> Result<TlsServer, Error> {
         let make = move |contents: &TlsContents| {
             contents.check_for_peer(&names)?;
@@ -102,13 +101,11 @@ impl TlsServer {
     }
 
     /// Reloads the files if they have changed, and returns what the next connection would use.
-    #[doc(hidden)]
     pub fn status(&self) -> TlsStatus {
         self.config.status()
     }
 
     /// The check for a connection whose handshake is complete. `None` if the other end has no certificate.
-    #[doc(hidden)]
     pub fn revocation_check(&self, connection: &CommonState) -> Option<RevocationCheck> {
         let chain = connection.peer_certificates()?.to_vec();
         Some(RevocationCheck { config: self.config.clone(), chain, clock: self.clock, next_ms: 0 })

@@ -113,11 +113,6 @@ pub enum PeerBody {
 }
 
 impl PeerBody {
-    /// Whether it asks for a vote or a pre-vote.
-    pub fn asks_for_vote(&self) -> bool {
-        matches!(self, PeerBody::RequestVote { .. })
-    }
-
     /// Whether it is an append or a heartbeat, which only a leader sends to its followers.
     pub(super) fn is_of_leader(&self) -> bool {
         matches!(self, PeerBody::Append { .. } | PeerBody::Heartbeat { .. })

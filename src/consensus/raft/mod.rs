@@ -79,6 +79,3 @@ pub use output::{
 };
 
 // The former names, for programs that use them.
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use multi_raft::{Shard, ShardConfig};

@@ -90,26 +90,22 @@ impl MultiRaft {
 
     /// Sets how much of the monotonic time the log clocks leave out, because that clock runs fast. It must
     /// rise more slowly than that time.
-    #[doc(hidden)]
     pub fn set_drift(&mut self, drift_ms: u64) {
         self.drift_ms = drift_ms;
     }
 
     /// Changes the limit on the proposals of all groups. There is always room for two batches.
-    #[doc(hidden)]
     pub fn set_held_bytes_max(&mut self, bytes_max: usize) {
         self.config.held_bytes_max = bytes_max.max(2 * self.config.batch_bytes_max);
     }
 
     /// Sets whether the logs of all groups but the catalog's are [copied](Self::copy) from another cluster.
     /// Those groups do not campaign meanwhile.
-    #[doc(hidden)]
     pub fn set_standby(&mut self, is_standby: bool) {
         self.is_standby = is_standby;
     }
 
     /// Passes entries of another cluster to the groups of a standby, and appends the results to `out`.
-    #[doc(hidden)]
     pub fn copy(&mut self, now: Now, copies: impl IntoIterator<Item = CopiedEntries>, out: &mut Output) {
         for copied in copies {
             self.touch(now, copied.group, out, |group, context| group.copy(copied, context));
@@ -521,7 +517,6 @@ impl MultiRaft {
     }
 
     /// The same, but only counts most of the parked groups in which no replica is known to lag.
-    #[doc(hidden)]
     pub fn brief_survey(&self) -> Survey {
         let mut survey = Survey::default();
         for (id, slot) in &self.groups {
@@ -656,11 +651,3 @@ impl Mark {
         out.roles.truncate(self.roles);
     }
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `MultiRaft`")]
-pub type Shard = MultiRaft;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `MultiRaftConfig`")]
-pub type ShardConfig = MultiRaftConfig;

@@ -128,19 +128,6 @@ pub fn stored(
     }
 }
 
-/// Applies a batch of a stored machine as the log has planned it. If one of its inputs runs out of fuel or
-/// stack, the batch has no effect.
-pub fn stored_agreed(
-    applied_state: &AppliedState,
-    index: Index,
-    batch: &Batch,
-    view: Arc<dyn View>,
-    guest: &mut dyn Guest,
-    plan: &BatchPlan,
-) -> Result<Applied, BatchError> {
-    run_stored(applied_state, index, (batch, true), view, (guest, &mut UndoIndex::default()), plan)
-}
-
 /// `agreed`: whether an input that runs out of fuel or stack needs a decision in the log.
 pub(super) fn run_stored(
     applied_state: &AppliedState,
@@ -823,7 +810,3 @@ impl<'a> BatchRun<'a> {
         Ok(Outcome::Host(code))
     }
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `BatchError`")]
-pub type Stop = BatchError;

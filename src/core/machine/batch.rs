@@ -204,7 +204,6 @@ impl Handling {
 
 /// The modules that are `builtin:kv`, of any release.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[non_exhaustive]
 pub struct KvModules {
     /// The sha256 of each component.
     #[prost(bytes = "vec", repeated, tag = "1")]
@@ -362,7 +361,6 @@ impl Batch {
     }
 
     /// The same under the rules of cluster version 7.
-    #[doc(hidden)]
     pub fn compacting_fork(time_ms: u64, modules: KvModules) -> Batch {
         let operations = vec![Act::Fork(()).into(), Act::Compact(modules).into()];
         Batch { time_ms, operations, begins_term: true, version: ClusterVersion::OWNERS.0 }
@@ -383,7 +381,6 @@ impl Batch {
     }
 
     /// Its parameters if the batch replaces a faulty module.
-    #[doc(hidden)]
     pub fn replacement(&self) -> Option<&Replacement> {
         match self.operations.as_slice() {
             [operation] => operation.replacement(),
@@ -439,14 +436,7 @@ impl Operation {
         }
     }
 
-    /// The user that the guest sees in its inputs. The end of a lease has none, because it may also expire;
-    /// nor have timers and replies.
-    pub fn input_user(&self) -> &str {
-        Principal::of(self.input_principal()).name
-    }
-
     /// The owner of its session or idempotency key.
-    #[doc(hidden)]
     pub fn account(&self) -> &str {
         Principal::of(&self.user).account()
     }
@@ -461,7 +451,6 @@ impl Operation {
     }
 
     /// The module to which it switches the machine.
-    #[doc(hidden)]
     pub fn next_module(&self) -> Option<Digest> {
         match (self.upgrade(), self.replacement()) {
             (Some(upgrade), _) => upgrade.module(),
@@ -471,7 +460,6 @@ impl Operation {
     }
 
     /// Its parameters if it replaces a faulty module.
-    #[doc(hidden)]
     pub fn replacement(&self) -> Option<&Replacement> {
         match &self.act {
             Some(Act::Version(VersionStep { step: Some(VersionAct::Replace(replacement)) })) => {
@@ -482,7 +470,6 @@ impl Operation {
     }
 
     /// Its parameters if it upgrades the machine, with or without conditions.
-    #[doc(hidden)]
     pub fn upgrade(&self) -> Option<&Upgrade> {
         match &self.act {
             Some(Act::Upgrade(upgrade)) => Some(upgrade),
@@ -494,7 +481,6 @@ impl Operation {
     }
 
     /// Its parameters if it creates the machine, with or without a seed.
-    #[doc(hidden)]
     pub fn creation(&self) -> Option<&Create> {
         match &self.act {
             Some(Act::Create(create)) => Some(create),
@@ -505,7 +491,6 @@ impl Operation {
         }
     }
 
-    #[doc(hidden)]
     pub fn rollback(&self) -> Option<&Rollback> {
         match &self.act {
             Some(Act::Version(VersionStep { step: Some(VersionAct::Rollback(rollback)) })) => Some(rollback),
@@ -524,7 +509,6 @@ impl Operation {
     }
 
     /// The first cluster version whose replicas all understand it. An earlier replica would diverge.
-    #[doc(hidden)]
     pub fn needed_version(&self) -> ClusterVersion {
         let field = KeyField::of(self);
         let additions = [
@@ -546,7 +530,6 @@ impl Operation {
     }
 
     /// Whether it is applied once, however often it is sent.
-    #[doc(hidden)]
     pub fn is_deduplicated(&self) -> bool {
         self.numbered.is_some() || !self.idempotency_key.is_empty()
     }
@@ -710,26 +693,6 @@ impl AppliedState {
         })
     }
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `SequenceInfo`")]
-pub type Numbered = SequenceInfo;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `ExhaustionDecision`")]
-pub type Verdict = ExhaustionDecision;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `HashCheck`")]
-pub type Beacon = HashCheck;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `RenewOutcome`")]
-pub type Renewed = RenewOutcome;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `AppliedState`")]
-pub type Head = AppliedState;
 
 #[cfg(test)]
 mod tests {

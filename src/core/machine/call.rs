@@ -213,27 +213,23 @@ impl CallState {
     }
 
     /// The same for the second part of a query.
-    #[doc(hidden)]
     pub fn with_verdict(mut self, verdict: Bytes) -> CallState {
         self.0.part = QueryPart::Second(verdict);
         self
     }
 
     /// The same for a query that gets a blank position.
-    #[doc(hidden)]
     pub fn with_observation(mut self, observation: Observation) -> CallState {
         self.0.observation = Some(observation);
         self
     }
 
     /// The record of a query that is observed.
-    #[doc(hidden)]
     pub fn observation(&self) -> Option<&Observation> {
         self.0.observation.as_ref()
     }
 
     /// Records that the result of the current call may differ for the same rows and the same user.
-    #[doc(hidden)]
     pub fn note_volatile(&self) {
         if let Some(observation) = &self.0.observation {
             observation.note_volatile();
@@ -262,7 +258,6 @@ impl CallState {
 
     /// Makes each read of the snapshot return less than its limit, to test a guest. The first returns one
     /// byte.
-    #[doc(hidden)]
     pub fn with_short_reads(mut self) -> CallState {
         self.0.short_read_bytes = Some(1);
         self
@@ -361,20 +356,17 @@ impl CallState {
     }
 
     /// The first revision of the machine's history. Every rollback of the state raises it.
-    #[doc(hidden)]
     pub fn history_first(&self) -> Revision {
         self.0.history_first
     }
 
     /// The calls of the machine that may share an instance.
-    #[doc(hidden)]
     pub fn instance_rule(&self) -> Result<InstanceRule, Fault> {
         Ok(InstanceRule::from_row(self.0.overlay.get(Table::Leases, ISOLATION_ROW)?.as_deref()))
     }
 
     /// The key of the current call's random bytes; `None` if the machine has no secret seed. A query is not
     /// replicated, so its key comes from `entropy`.
-    #[doc(hidden)]
     pub fn random_key(&self, entropy: impl FnOnce() -> RandomKey) -> Result<Option<RandomKey>, Fault> {
         let (Context { index, time, .. }, seed) = (self.0.context, || SecretSeed::of_call(&self.0.overlay));
         Ok(match self.0.purpose {
@@ -386,7 +378,6 @@ impl CallState {
     }
 
     /// The key of the machine's cursors; `None` if the machine has no secret seed.
-    #[doc(hidden)]
     pub fn cursor_key(&self) -> Result<Option<[u8; 32]>, Fault> {
         match self.0.recorded_keys.cursors {
             Some(key) => Ok(Some(key)),
@@ -395,7 +386,6 @@ impl CallState {
     }
 
     /// Records that the current call draws random bytes. Those of a query are for its caller alone.
-    #[doc(hidden)]
     pub fn note_random(&mut self) {
         self.note_volatile();
         if self.0.purpose == Purpose::Query && self.verdict().is_none() {
@@ -404,7 +394,6 @@ impl CallState {
     }
 
     /// Lets a replayed call get the random bytes and the cursors that it got in production.
-    #[doc(hidden)]
     pub fn set_recorded_keys(&mut self, keys: RecordedKeys) {
         self.0.recorded_keys = keys;
     }
@@ -420,7 +409,6 @@ impl CallState {
     }
 
     /// Puts the log lines of an earlier call before those of the current one.
-    #[doc(hidden)]
     pub fn prepend_log_lines(&mut self, lines: Vec<LogLine>) {
         self.0.log_lines.splice(..0, lines);
     }
@@ -445,7 +433,6 @@ impl CallState {
     }
 
     /// The fuel for an input, if the machine's settings replace the fuel that it was created with.
-    #[doc(hidden)]
     pub fn input_fuel(&self) -> Option<u64> {
         self.0.input_fuel
     }
@@ -682,7 +669,6 @@ impl CallState {
     }
 
     /// The same as [`emit`](Self::emit), for a caller that would have to copy its arguments.
-    #[doc(hidden)]
     pub fn emit_borrowed(&mut self, kind: EventKind, key: &[u8], value: &[u8]) -> Result<(), CallError> {
         self.check_may_write("events.emit")?;
         check_key(key)?;
@@ -773,7 +759,6 @@ impl CallState {
 /// Support for the contract's interface `messages`, which `outbox` implements.
 impl CallState {
     /// The source of the current input.
-    #[doc(hidden)]
     pub fn origin(&self) -> &Origin {
         &self.0.origin
     }
@@ -821,7 +806,6 @@ impl CallState {
 /// The contract's interface `access`.
 impl CallState {
     /// Sets the verdict with which the query continues.
-    #[doc(hidden)]
     pub fn grant_access(&mut self, verdict: Vec<u8>) -> Result<(), CallError> {
         match self.0.purpose {
             Purpose::Query => self.0.part.grant(verdict),
@@ -830,7 +814,6 @@ impl CallState {
     }
 
     /// The verdict, in the second part of a query.
-    #[doc(hidden)]
     pub fn verdict(&self) -> Option<&Bytes> {
         match &self.0.part {
             QueryPart::Second(verdict) => Some(verdict),
@@ -839,7 +822,6 @@ impl CallState {
     }
 
     /// Forgets the verdict that the last call has granted, and returns it.
-    #[doc(hidden)]
     pub fn take_grant(&mut self) -> Option<Bytes> {
         self.0.part.take_grant()
     }
@@ -857,13 +839,11 @@ impl CallState {
     }
 
     /// The text of the user, with the roles and claims.
-    #[doc(hidden)]
     pub fn packed_user(&self) -> &str {
         &self.0.user
     }
 
     /// The caller, for a guest that asks for the user, the roles or the claims.
-    #[doc(hidden)]
     pub fn ask_for_user(&mut self) -> Result<Principal<'_>, CallError> {
         if self.verdict().is_some() {
             return Err(access::no_caller());
@@ -873,7 +853,6 @@ impl CallState {
     }
 
     /// Whether the result of the current call may depend on its caller.
-    #[doc(hidden)]
     pub fn was_user_asked(&self) -> bool {
         self.0.usage.user_requests > 0
     }
@@ -967,7 +946,3 @@ fn check_bounds(start: &[u8], end: Option<&[u8]>) -> Result<(), CallError> {
     check("bytes of a span's start", start.len(), KEY_BYTES_MAX + 1)?;
     check("bytes of a span's end", end.map_or(0, <[u8]>::len), KEY_BYTES_MAX + 1)
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `CallState`")]
-pub type Frame = CallState;

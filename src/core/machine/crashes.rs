@@ -24,7 +24,6 @@ pub enum Source {
 }
 
 impl Source {
-    #[doc(hidden)]
     pub fn name(self) -> &'static str {
         match self {
             Source::LeaseEnd => "lease-ended",

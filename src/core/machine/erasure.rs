@@ -44,7 +44,6 @@ pub struct ErasureStep {
 
 impl Operation {
     /// Whether it is a step of an erasure, after which no replica may remember earlier commands.
-    #[doc(hidden)]
     pub fn erases_user(&self) -> bool {
         let Some(Act::Version(version)) = &self.act else { return false };
         matches!(&version.step, Some(VersionAct::Erase(step)) if !step.keeps_data)

@@ -65,10 +65,6 @@ fn parse(key: &[u8], value: &[u8]) -> Option<(Index, u32, HostCode)> {
     Some((index, u32::from_be_bytes(offset.try_into().ok()?), code))
 }
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `FailedInputs`")]
-pub type Settled = FailedInputs;
-
 #[cfg(test)]
 mod tests {
     use super::*;

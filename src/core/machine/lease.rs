@@ -317,10 +317,6 @@ fn holder_key(key: &[u8]) -> Vec<u8> {
     [prefixes::ATTACHMENT_HOLDER, key].concat()
 }
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `LeaseCounts`")]
-pub type Tally = LeaseCounts;
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;

@@ -57,19 +57,16 @@ pub struct Quota {
 
 impl Quota {
     /// The limits that an operation carries.
-    #[doc(hidden)]
     pub fn of(operation: &Operation) -> Quota {
         operation.quota.as_deref().copied().unwrap_or_default()
     }
 
     /// The quota of a stranger while a disk is nearly full: no input may grow the state. An operator cannot
     /// set this limit. From cluster version 10 on.
-    #[doc(hidden)]
     pub fn frozen(self) -> Quota {
         Quota { state_bytes_max: Some(0), ..self }
     }
 
-    #[doc(hidden)]
     pub fn is_frozen(self) -> bool {
         self.state_bytes_max == Some(0)
     }

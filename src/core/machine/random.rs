@@ -79,7 +79,6 @@ impl SecretSeed {
 
 impl Operation {
     /// Adds a seed to the creation of a machine.
-    #[doc(hidden)]
     pub fn with_seed(mut self, seed: [u8; 32]) -> Operation {
         if let Some(create) = self.creation().cloned() {
             let seeded = Box::new(SeededCreate { create, seed: seed.to_vec() });
@@ -89,7 +88,6 @@ impl Operation {
     }
 
     /// The operation for a file that must have no seed; `None` if it only sets one.
-    #[doc(hidden)]
     pub fn without_seed(self) -> Option<Operation> {
         match self.act {
             Some(Act::Version(VersionStep { step: Some(VersionAct::Seed(_)) })) => None,

@@ -71,25 +71,21 @@ pub trait History {
 
     /// The first of the [`batches`](Self::batches), and the last entry that was read for them. A replay
     /// holds one page in memory at a time.
-    #[doc(hidden)]
     fn page(&self, after: Index, up_to: Index) -> Result<(Vec<(Index, Batch)>, Index), Fault> {
         Ok((self.batches(after, up_to)?, up_to))
     }
 
     /// Whether the snapshot at `index` took effect without a proof, as in releases up to 0.5.0.
-    #[doc(hidden)]
     fn is_unproved(&self, _index: Index) -> bool {
         false
     }
 
     /// The committed replacements that no snapshot covers, also those that are not applied yet.
-    #[doc(hidden)]
     fn stand_ins(&self) -> Result<BTreeMap<Index, Replacement>, Fault> {
         Ok(BTreeMap::new())
     }
 
     /// Takes an instance that has followed the log, and spares a rebuild most of its replay.
-    #[doc(hidden)]
     fn take_standby(&self) -> Option<Replayed> {
         None
     }
@@ -223,7 +219,6 @@ impl Resident {
     }
 
     /// Like [`forget`](Self::forget), but rebuilds the instance at once.
-    #[doc(hidden)]
     pub fn reload(&mut self, applied_state: &AppliedState, history: &dyn History) -> Result<(), Halt> {
         self.forget();
         self.instance = Some(self.rebuild_as(applied_state, history, 1)?.instance);

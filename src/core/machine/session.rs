@@ -152,7 +152,6 @@ pub fn keep(overlay: &mut Overlay, numbered: &SequenceInfo, first: &OutcomeAt) {
 }
 
 /// The bytes of unacknowledged answers from which the sessions of an end user take no further command.
-#[doc(hidden)]
 pub fn held_bytes_max(quota: Quota) -> u64 {
     if quota.is_frozen() { 16 << 20 } else { 256 << 20 }
 }
@@ -225,7 +224,3 @@ fn held_key(user: &str) -> Vec<u8> {
 fn outcome_key(id: u64, number: u64) -> Vec<u8> {
     [prefixes::SESSION_OUTCOME, &id.to_be_bytes(), &number.to_be_bytes()].concat()
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `DedupDecision`")]
-pub type Turn = DedupDecision;

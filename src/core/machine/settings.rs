@@ -216,7 +216,6 @@ pub struct Setting {
     /// The unit.
     pub unit: Unit,
     /// The minimum.
-    #[doc(hidden)]
     pub min: u64,
     /// The maximum.
     pub max: u64,
@@ -341,7 +340,6 @@ impl Setting {
     ];
 
     /// The fuel for one input, in the range of `guests.input_fuel`.
-    #[doc(hidden)]
     pub const INPUT_FUEL: Setting = Setting {
         name: "input_fuel",
         unit: Unit::Count,
@@ -353,7 +351,6 @@ impl Setting {
 
     /// The writes of one input. Guests rely on the contract's limit, so it cannot be lowered. Every replica
     /// holds the writes in memory.
-    #[doc(hidden)]
     pub const INPUT_WRITE_BYTES: Setting = Setting {
         name: "input_write_bytes",
         unit: Unit::Bytes,
@@ -374,7 +371,6 @@ impl Setting {
     }
 
     /// Advice for an input that exceeds the setting's present `value`.
-    #[doc(hidden)]
     pub fn remedy(&self, value: u64) -> String {
         let Setting { name, max, .. } = self;
         if value >= *max {

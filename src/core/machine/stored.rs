@@ -29,7 +29,6 @@ impl Stored {
     }
 
     /// Lets the index of its undo rows take the memory of a node.
-    #[doc(hidden)]
     pub fn with_undo_memory(self, memory: Arc<UndoMemory>) -> Stored {
         Stored { undo_index: UndoIndex::new(memory), ..self }
     }
@@ -57,7 +56,6 @@ impl Stored {
 
     /// Runs a batch that may never be committed, and records nothing of it. Returns `None` if its component
     /// is not loaded, or if it follows the rules of an older cluster version.
-    #[doc(hidden)]
     pub fn speculate(
         &mut self,
         applied_state: &AppliedState,
@@ -73,7 +71,6 @@ impl Stored {
     }
 
     /// Takes the result of a run as that of the committed batch at `index`.
-    #[doc(hidden)]
     pub fn accept(&mut self, index: Index, result: Result<Applied, BatchError>) -> Result<Applied, Halt> {
         result.map_err(|error| match error {
             BatchError::Fault(fault) => Halt::Fault(fault),
@@ -86,7 +83,6 @@ impl Stored {
     }
 
     /// Applies the batch at `index`, and decides without the log that an input ran out of fuel or stack.
-    #[doc(hidden)]
     pub fn apply_alone(
         &mut self,
         applied_state: &AppliedState,
@@ -102,7 +98,6 @@ impl Stored {
     }
 
     /// Like [`apply_alone`](Self::apply_alone), but first retries with a larger budget, as a leader does.
-    #[doc(hidden)]
     pub fn apply_retrying(
         &mut self,
         applied_state: &AppliedState,
@@ -141,7 +136,6 @@ impl Stored {
     }
 
     /// Drops the last batch's instance, without creating the next one.
-    #[doc(hidden)]
     pub fn release(&mut self) {
         if let Some((_, guest)) = &mut self.present {
             guest.release();
@@ -149,13 +143,11 @@ impl Stored {
     }
 
     /// Drops the component with its instances. The next batch loads it again.
-    #[doc(hidden)]
     pub fn unload(&mut self) {
         self.present = None;
     }
 
     /// Frees the index of its undo rows. The next batches build it again.
-    #[doc(hidden)]
     pub fn forget_undo_index(&mut self) {
         self.undo_index.clear();
     }

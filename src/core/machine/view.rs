@@ -57,7 +57,6 @@ pub trait View: Send + Sync {
     fn scan(&self, table: Table, span: Span, direction: Direction, visit: &mut Visitor) -> Result<(), Fault>;
 
     /// The values of several keys, in their order. They are read once, so a cache need not keep them.
-    #[doc(hidden)]
     fn get_many(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, Fault> {
         keys.iter().map(|key| self.get(table, key)).collect()
     }
@@ -141,7 +140,6 @@ impl MemoryView {
 
     /// Applies the writes of a batch.
     #[cfg(any(test, feature = "testing"))]
-    #[doc(hidden)]
     pub fn absorb(&mut self, writes: &[super::overlay::Write]) {
         writes.iter().for_each(|write| self.put(write.table, write.key.clone(), write.value.clone()));
     }

@@ -157,7 +157,6 @@ impl FormatUpgrade {
     }
 
     /// Writes the format of a raised `version` durably. Releases that support it still open the directory.
-    #[doc(hidden)]
     pub fn write_for(&self, version: ClusterVersion) -> Result<(), DirectoryError> {
         let format = format_of(version);
         if format <= self.present {
@@ -188,7 +187,6 @@ fn format_of(version: ClusterVersion) -> u32 {
 
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum DirectoryError {
     /// Another process uses it.
     #[error(
@@ -355,7 +353,6 @@ impl Directory {
     }
 
     /// Locks the directory of any node. Creates nothing if `root` is not one.
-    #[doc(hidden)]
     pub fn open_existing(root: &Path) -> Result<Directory, Error> {
         let (_, identity) = read_identity(root)?.ok_or_else(|| {
             Error::NotFound(format!(
@@ -367,13 +364,11 @@ impl Directory {
     }
 
     /// Reads the identity in a directory without locking it. `None` if it has none.
-    #[doc(hidden)]
     pub fn identity_in(root: &Path) -> Result<Option<Identity>, DirectoryError> {
         Ok(read_identity(root)?.map(|(_, identity)| identity))
     }
 
     /// Makes the node the first one of a new cluster, durably.
-    #[doc(hidden)]
     pub fn begin_new_cluster(
         &mut self,
         cluster: u64,
@@ -388,20 +383,17 @@ impl Directory {
     }
 
     /// Lets the first node that starts in this directory begin a new cluster.
-    #[doc(hidden)]
     pub fn mark_founding(&self) -> Result<(), DirectoryError> {
         checksummed_file::write(&self.root, FOUNDING_FILE, "the next start begins a new cluster")
             .map_err(io_error(&self.root, "marking it"))
     }
 
     /// Whether a directory has the mark of [`mark_founding`](Self::mark_founding).
-    #[doc(hidden)]
     pub fn is_founding(root: &Path) -> bool {
         root.join(FOUNDING_FILE).exists()
     }
 
     /// Removes that mark, durably.
-    #[doc(hidden)]
     pub fn end_founding(&self) -> Result<(), DirectoryError> {
         remove_if_there(&self.root.join(FOUNDING_FILE))
             .and_then(|()| sync_directory(&self.root))
@@ -410,26 +402,22 @@ impl Directory {
 
     /// Keeps a node from starting until [`mark_finished`](Self::mark_finished), with `why` as its error.
     /// In a new directory, this must precede [`establish`](Self::establish).
-    #[doc(hidden)]
     pub fn mark_unfinished(&self, why: &str) -> Result<(), DirectoryError> {
         checksummed_file::write(&self.root, UNFINISHED_FILE, why).map_err(io_error(&self.root, "marking it"))
     }
 
     /// Reverts [`mark_unfinished`](Self::mark_unfinished).
-    #[doc(hidden)]
     pub fn mark_finished(&self) -> Result<(), DirectoryError> {
         let removed = std::fs::remove_file(self.root.join(UNFINISHED_FILE));
         removed.and_then(|()| sync_directory(&self.root)).map_err(io_error(&self.root, "marking it"))
     }
 
     /// Fails if a recovery or a restore was interrupted.
-    #[doc(hidden)]
     pub fn check_finished(&self) -> Result<(), Error> {
         self.check_finished_except(None)
     }
 
     /// The same, but accepts the mark of the work that the caller is about to repeat.
-    #[doc(hidden)]
     pub fn check_finished_except(&self, repeated: Option<&str>) -> Result<(), Error> {
         let mark = checksummed_file::read(&self.root, UNFINISHED_FILE, "reading it")?;
         let Some(why) = mark.filter(|why| Some(why.as_str()) != repeated) else { return Ok(()) };
@@ -440,32 +428,27 @@ impl Directory {
     }
 
     /// Reads the line that [`write_ties`](Self::write_ties) has stored, if there is one.
-    #[doc(hidden)]
     pub fn read_ties(&self) -> Result<Option<String>, DirectoryError> {
         checksummed_file::read(&self.root, TIES_FILE, "reading its ties")
     }
 
     /// Stores the line that describes the tied votes of this node's replicas, durably.
-    #[doc(hidden)]
     pub fn write_ties(&self, line: &str) -> Result<(), DirectoryError> {
         checksummed_file::write(&self.root, TIES_FILE, line).map_err(io_error(&self.root, "writing its ties"))
     }
 
     /// Reads the line that [`write_hold`](Self::write_hold) has stored, if there is one.
-    #[doc(hidden)]
     pub fn read_hold(&self) -> Result<Option<String>, DirectoryError> {
         checksummed_file::read(&self.root, HOLD_FILE, "reading its hold")
     }
 
     /// Stores the line that says for how long the cluster's version has been held, durably. Earlier releases
     /// ignore the file.
-    #[doc(hidden)]
     pub fn write_hold(&self, line: &str) -> Result<(), DirectoryError> {
         checksummed_file::write(&self.root, HOLD_FILE, line).map_err(io_error(&self.root, "writing its hold"))
     }
 
     /// Removes that line durably, which also works on a full disk.
-    #[doc(hidden)]
     pub fn remove_hold(&self) -> Result<(), DirectoryError> {
         remove_if_there(&self.root.join(HOLD_FILE))
             .and_then(|()| sync_directory(&self.root))
@@ -473,40 +456,34 @@ impl Directory {
     }
 
     /// Reads the location that [`write_archive`](Self::write_archive) has stored, if there is one.
-    #[doc(hidden)]
     pub fn read_archive(&self) -> Result<Option<String>, DirectoryError> {
         checksummed_file::read(&self.root, ARCHIVE_FILE, "reading the location of its archive")
     }
 
     /// Stores the line that names a location with backups, durably. Earlier releases ignore the file.
-    #[doc(hidden)]
     pub fn write_archive(&self, line: &str) -> Result<(), DirectoryError> {
         checksummed_file::write(&self.root, ARCHIVE_FILE, line)
             .map_err(io_error(&self.root, "writing the location of its archive"))
     }
 
     /// Reads the line that [`write_log_holds`](Self::write_log_holds) has stored, if there is one.
-    #[doc(hidden)]
     pub fn read_log_holds(&self) -> Result<Option<String>, DirectoryError> {
         checksummed_file::read(&self.root, LOG_HOLDS_FILE, "reading the holds on its logs")
     }
 
     /// Stores the line that names the archivers of the node's logs, durably. Earlier releases ignore the
     /// file.
-    #[doc(hidden)]
     pub fn write_log_holds(&self, line: &str) -> Result<(), DirectoryError> {
         checksummed_file::write(&self.root, LOG_HOLDS_FILE, line)
             .map_err(io_error(&self.root, "writing the holds on its logs"))
     }
 
     /// Reads the line that [`write_standby`](Self::write_standby) has stored, if there is one.
-    #[doc(hidden)]
     pub fn read_standby(&self) -> Result<Option<String>, DirectoryError> {
         checksummed_file::read(&self.root, STANDBY_FILE, "reading the record of its standby")
     }
 
     /// Stores the record of a standby, durably.
-    #[doc(hidden)]
     pub fn write_standby(&self, line: &str) -> Result<(), DirectoryError> {
         checksummed_file::write(&self.root, STANDBY_FILE, line)
             .map_err(io_error(&self.root, "writing the record of its standby"))
@@ -514,7 +491,6 @@ impl Directory {
 
     /// Whether the directory had the format of a cluster version when it was opened. Releases without that
     /// version refuse such a directory.
-    #[doc(hidden)]
     pub fn had_format_of(&self, version: ClusterVersion) -> bool {
         self.format >= format_of(version)
     }
@@ -719,10 +695,6 @@ fn refuse_leftover_data(root: &Path) -> Result<(), DirectoryError> {
         Some(other) => Err(DirectoryError::NotEmpty { path, what: other.clone() }),
     }
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `DirectoryLock`")]
-pub type Hold = DirectoryLock;
 
 #[cfg(test)]
 mod tests {

@@ -119,7 +119,6 @@ impl Modules {
     }
 
     /// The size of a module's file and of its compiled artefacts; 0 if it has none.
-    #[doc(hidden)]
     pub fn file_bytes(&self, digest: Digest) -> Result<u64, Fault> {
         let mut paths = self.artefacts(digest).map_err(|e| io_fault("listing", &self.compiled(), &e))?;
         paths.push(self.path(digest));

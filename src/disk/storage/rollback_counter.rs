@@ -65,24 +65,6 @@ impl Directory {
         }
     }
 
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `begin_run`")]
-    pub fn begin_life(&self, life: u64) -> Result<RollbackCounter, DirectoryError> {
-        self.begin_run(life)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `mark_run_known`")]
-    pub fn life_is_known(&self) -> Result<(), DirectoryError> {
-        self.mark_run_known()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `increment_rollback_counter`")]
-    pub fn grow_older(&self) -> Result<Option<RollbackCounter>, DirectoryError> {
-        self.increment_rollback_counter()
-    }
-
     fn persist(&self, age: RollbackCounter) -> Result<RollbackCounter, DirectoryError> {
         let write = || checksummed_file::write(self.root(), AGE_FILE, &serde_json::to_string(&age)?);
         write().map_err(io_error(self.root(), "writing its rollback counter"))?;
@@ -98,10 +80,6 @@ fn read(root: &Path) -> Result<Option<RollbackCounter>, DirectoryError> {
     let age = serde_json::from_str(&line);
     age.map(Some).map_err(|_| checksummed_file::damaged(root, AGE_FILE, "a part of it is missing"))
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `RollbackCounter`")]
-pub type Age = RollbackCounter;
 
 #[cfg(test)]
 mod tests {

@@ -124,22 +124,6 @@ struct HeaderRow {
 }
 
 impl Header {
-    #[doc(hidden)]
-    #[deprecated(note = "machines are no longer bound to an engine: use `wasm::rules::check`")]
-    /// Checks that a node whose engine has the fingerprint `ours` can continue from this snapshot.
-    ///
-    /// # Errors
-    /// `FailedPrecondition`, with both fingerprints.
-    pub fn check_engine(&self, ours: &str) -> Result<(), Error> {
-        if self.engine.is_empty() || self.engine == ours {
-            return Ok(());
-        }
-        Err(Error::FailedPrecondition(format!(
-            "it was made by the engine {}, and this node has {ours}: run the version that the others run",
-            self.engine
-        )))
-    }
-
     fn encode(&self, is_proved: bool) -> Vec<u8> {
         HeaderRow {
             format: FORMAT,
@@ -196,7 +180,6 @@ impl Snapshots {
     }
 
     /// The same for a snapshot that the caller lets a guest restore, before anything relies on it.
-    #[doc(hidden)]
     pub fn create_proved(&self, header: &Header) -> Result<SnapshotWriter, Fault> {
         SnapshotWriter::create(&self.directory, self.path(header.group, header.head.index), header, true)
     }
@@ -250,13 +233,11 @@ impl Snapshots {
     }
 
     /// The size of the snapshot of `group` at `index`; 0 if there is none.
-    #[doc(hidden)]
     pub fn file_bytes(&self, group: GroupId, index: Index) -> u64 {
         self.path(group, index).metadata().map_or(0, |file| file.len())
     }
 
     /// Reads the checksums of a machine's latest snapshot. Returns its size, or 0 if there is none.
-    #[doc(hidden)]
     pub fn verify_latest(&self, group: GroupId) -> Result<u64, Error> {
         let Some(index) = self.latest(group)? else { return Ok(0) };
         match self.read(group, index).and_then(|reader| reader.verify()) {

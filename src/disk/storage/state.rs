@@ -224,14 +224,12 @@ impl StateDb {
     }
 
     /// Changes the sizes of the caches, and frees the excess.
-    #[doc(hidden)]
     pub fn resize_caches(&self, sizes: CacheSizes) {
         self.db.resize_caches(sizes.block_bytes, sizes.host_block_bytes);
         self.cache.resize(sizes.row_bytes);
     }
 
     /// Has the metrics show the memory of the caches and buffers.
-    #[doc(hidden)]
     pub fn register_memory(self: &Arc<Self>) {
         memory::register_part("blocks", self, |state| state.db.cached_bytes().0);
         memory::register_part("host_blocks", self, |state| state.db.cached_bytes().1);
@@ -272,13 +270,11 @@ impl StateDb {
     }
 
     /// Whether a small write would not have to wait for RocksDB.
-    #[doc(hidden)]
     pub fn has_room(&self) -> bool {
         self.buffers.has_room()
     }
 
     /// The same as [`write`](Self::write), without a copy of the rows.
-    #[doc(hidden)]
     pub fn write_packed(
         &self,
         group: GroupId,
@@ -320,7 +316,6 @@ impl StateDb {
     }
 
     /// The same, but returns only the machines that were written since the last flush.
-    #[doc(hidden)]
     pub fn flush_changed(&self) -> Result<BTreeMap<GroupId, Index>, Fault> {
         self.flush_locked(&self.flushing.lock())
     }
@@ -412,7 +407,6 @@ impl StateDb {
     }
 
     /// Frees the space of rows whose deletion was flushed, unless a snapshot view still has them. Blocks.
-    #[doc(hidden)]
     pub fn compact_deleted(&self) -> Result<(), Fault> {
         // Events first: they are deleted in whole ranges, which frees space without needing any.
         let tables = [Table::Events, Table::Store, Table::Leases];
@@ -420,33 +414,28 @@ impl StateDb {
     }
 
     /// The tables in which flushed deletions probably hold enough space to pay for a compaction.
-    #[doc(hidden)]
     pub fn wasteful_tables(&self) -> Result<Vec<Table>, Fault> {
         let wasteful = |table| self.db.is_wasteful(family(table)).map(|is| is.then_some(table)).transpose();
         Table::ALL.into_iter().filter_map(wasteful).collect()
     }
 
     /// Finds the space of the ranges that were deleted before this database was opened. Blocks.
-    #[doc(hidden)]
     pub fn recount_deleted(&self) -> Result<(), Fault> {
         Table::ALL.into_iter().try_for_each(|table| self.db.recount_deleted(family(table)))
     }
 
     /// Like [`compact_deleted`](Self::compact_deleted), for one table.
-    #[doc(hidden)]
     pub fn compact_table(&self, table: Table) -> Result<(), Fault> {
         self.db.compact_deleted(family(table))
     }
 
     /// Makes writes wait for compactions sooner while the disk is short of space.
-    #[doc(hidden)]
     pub fn limit_backlog(&self, is_short: bool) -> Result<(), Fault> {
         FAMILIES.into_iter().try_for_each(|family| self.db.limit_backlog(family, is_short))
     }
 
     /// Runs only as many compactions at a time as the disk has room for. `threads` is their present number,
     /// or 0 at first.
-    #[doc(hidden)]
     pub fn fit_compactions(&self, threads: &mut i32) -> Result<(), Fault> {
         let fitting = self.db.fitting_threads(self.free_bytes().unwrap_or(u64::MAX));
         if std::mem::replace(threads, fitting) == fitting {
@@ -458,7 +447,6 @@ impl StateDb {
 
     /// The memory for rows beyond the usual size, once the node has written enough to need it. A start on a
     /// full disk must be able to flush these rows too.
-    #[doc(hidden)]
     pub fn extra_buffer_bytes(&self) -> usize {
         let usual_bytes = StateSizes::default().write_buffer_bytes;
         let is_needed = self.buffers.written_bytes() > usual_bytes / 2;
@@ -466,7 +454,6 @@ impl StateDb {
     }
 
     /// Ends running compactions, after the last write.
-    #[doc(hidden)]
     pub fn end_compactions(&self) {
         // A failure has stopped the database, and the next start replays the log.
         let _ = self.buffers.drain();
@@ -474,7 +461,6 @@ impl StateDb {
     }
 
     /// Estimates the bytes that a machine's flushed rows take on the disk.
-    #[doc(hidden)]
     pub fn file_bytes(&self, group: GroupId) -> u64 {
         let generation = self.place(group).now();
         let of = |table| self.db.file_bytes(family(table), generation.start(), &generation.end());
@@ -497,7 +483,6 @@ impl StateDb {
     }
 
     /// Reverts [`note_halted`](Self::note_halted), durably.
-    #[doc(hidden)]
     pub fn forget_halted(&self, group: GroupId) -> Result<(), Fault> {
         let mut changes = self.db.changes(&FAMILIES)?;
         changes.delete(family(Table::Head), &self.place(group).now().key(HALTED_KEY));
@@ -605,7 +590,6 @@ impl Replacement<'_> {
     }
 
     /// Leaves what a crash during [`finish`](Replacement::finish) can leave. For tests.
-    #[doc(hidden)]
     pub fn interrupt(mut self) -> Result<(), Fault> {
         self.replace_rows()
     }

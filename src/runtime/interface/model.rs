@@ -123,7 +123,6 @@ pub enum Type {
 
 impl Type {
     /// Returns the values of an integer type; `None` for other types.
-    #[doc(hidden)]
     pub fn integer_range(&self) -> Option<RangeInclusive<i128>> {
         Some(match self {
             Type::U8 => 0..=u8::MAX.into(),

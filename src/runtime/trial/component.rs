@@ -65,7 +65,6 @@ impl Inspected {
         Ok((Inspected::new(inspected), rejected))
     }
 
-    #[doc(hidden)]
     pub fn new(inspected: wasm::Inspected) -> Inspected {
         let wasm::Inspected { component, world, imports, exports, .. } = inspected;
         let component = component.into_owned();
@@ -73,7 +72,6 @@ impl Inspected {
     }
 
     /// Returns the component's interface, if it has one.
-    #[doc(hidden)]
     pub fn interface(&self) -> Result<Option<Interface>, Rejected> {
         wasm::validate::interface(&self.component)
     }

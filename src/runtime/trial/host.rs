@@ -166,7 +166,6 @@ impl Host {
 
     /// Creates a host for one of several machines, whose name seeds its random numbers. Only fuel ends the
     /// queries of a stored machine, so that a busy computer gives the same results.
-    #[doc(hidden)]
     pub fn named(name: &str, module: &TrialModule) -> Host {
         let profile = GuestProfile { seed: Digest::of(name.as_bytes()).0, ..GuestProfile::default() };
         let host = Host::of_profile(&module.component, module.digest, profile, START_MS);
@@ -211,7 +210,6 @@ impl Host {
     }
 
     /// Applies a command `count` times in one batch. Also returns the fuel of the batch.
-    #[doc(hidden)]
     pub fn measure_batch(&mut self, command: Bytes, count: usize) -> Result<(Done, u64), Error> {
         let operation = Operation { user: self.user.clone(), ..Operation::command(command) };
         take_fuel_used();
@@ -219,7 +217,6 @@ impl Host {
     }
 
     /// Runs a query. Also returns its fuel.
-    #[doc(hidden)]
     pub fn measure_query(&mut self, request: &[u8]) -> Result<(Answered, u64), Error> {
         Ok((self.query(request)?, last_query_fuel()))
     }
@@ -228,7 +225,6 @@ impl Host {
     ///
     /// # Errors
     /// `Invalid` if the module is of another world.
-    #[doc(hidden)]
     pub fn upgrade(&mut self, module: &TrialModule, argument: Bytes) -> Result<Done, Error> {
         if module.component.world() != self.world {
             return Err(Error::Invalid(format!(
@@ -321,7 +317,6 @@ impl Host {
 
     /// Runs a query, and returns how the call ended and the lines that it logged. A stored machine sees
     /// `index` as the applied index.
-    #[doc(hidden)]
     pub fn ask(&mut self, index: u64, request: &[u8]) -> Result<(Ending, Vec<LogLine>), Error> {
         let view = self.view();
         Ok(match &mut self.behavior {
@@ -366,7 +361,6 @@ impl Host {
     }
 
     /// Like [`advance`](Host::advance), but also returns the timers and replies.
-    #[doc(hidden)]
     pub fn pass_time(&mut self, by_ms: u64) -> Result<Passed, Error> {
         let until_ms = self.now_ms.saturating_add(by_ms);
         let (passed, is_there) = self.run_until(until_ms, ADVANCE_BATCHES_MAX, Timers::Fire)?;
@@ -382,7 +376,6 @@ impl Host {
 
     /// Moves the clock to `until_ms` at once, as after a time without a leader. Leases expire late, and
     /// timers become overdue.
-    #[doc(hidden)]
     pub fn skip_to(&mut self, until_ms: u64) -> Result<Passed, Error> {
         self.now_ms = self.now_ms.max(until_ms);
         Ok(self.run_until(self.now_ms, ADVANCE_BATCHES_MAX, Timers::Wait)?.0)
@@ -519,13 +512,11 @@ impl Host {
     }
 
     /// Like [`snapshot`](Host::snapshot), for a return that may cross upgrades and replays.
-    #[doc(hidden)]
     pub fn image(&mut self) -> Result<HostImage, Error> {
         Ok(HostImage { snapshot: self.snapshot()?, profile: self.profile, coverage: self.coverage.clone() })
     }
 
     /// Continues from an image of a machine that runs `module`. After an error, the host is unchanged.
-    #[doc(hidden)]
     pub fn resume(&mut self, module: &TrialModule, image: &HostImage) -> Result<(), Error> {
         let mut host = Host::of_profile(&module.component, module.digest, image.profile, self.now_ms);
         host.restore(&image.snapshot)?;
@@ -551,11 +542,6 @@ impl Host {
         self.world
     }
 
-    /// Whether the machine was created.
-    pub fn is_created(&self) -> bool {
-        self.applied_state.module.is_some()
-    }
-
     /// All rows of all tables.
     pub fn rows(&self) -> &MemoryView {
         &self.rows
@@ -570,7 +556,6 @@ impl Host {
     }
 
     /// Whether the machine has rows in its store that are unknown here, because a replay file lacks them.
-    #[doc(hidden)]
     pub fn lacks_rows(&self) -> bool {
         self.world == World::Stored
             && self.coverage.as_ref().is_some_and(|known| !known.is_whole(Table::Store))

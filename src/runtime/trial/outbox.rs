@@ -7,7 +7,6 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::host::{Done, Host};
-use crate::construct;
 use crate::error::{Error, Fault};
 use crate::machine::apply::Note;
 use crate::machine::batch::{Act, Operation};
@@ -36,7 +35,6 @@ pub struct AttemptFailure {
 
 impl Host {
     /// The entries that wait or have failed, by id.
-    #[doc(hidden)]
     pub fn outbox(&self) -> Result<Vec<Entry>, Fault> {
         let mut entries = Vec::new();
         for is_failed in [false, true] {
@@ -53,7 +51,6 @@ impl Host {
     ///
     /// # Errors
     /// `NotFound` unless it waits.
-    #[doc(hidden)]
     pub fn sent(&self, id: u64) -> Result<Entry, Error> {
         let is_sent = |entry: &Entry| matches!(entry.kind(), Kind::Message | Kind::Webhook);
         let missing = || Error::NotFound(format!("no message or webhook {id} waits; `outbox` lists them"));
@@ -61,7 +58,6 @@ impl Host {
     }
 
     /// Ends a message or webhook with this outcome, and applies its reply.
-    #[doc(hidden)]
     pub fn settle(&mut self, receipt: Receipt) -> Result<(Attempt, Done), Error> {
         let sent = self.sent(receipt.id)?;
         let kind = if sent.reply.is_some() { Kind::Reply } else { sent.kind() };
@@ -70,7 +66,6 @@ impl Host {
 
     /// Applies a command as a message from the machine `sender`. The batch has the command's own outcome. If
     /// commands have a user, the message has the sender's, as in a cluster with users.
-    #[doc(hidden)]
     pub fn receive(&mut self, sender: &str, command: Bytes) -> Result<Done, Error> {
         if command.len() > PAYLOAD_BYTES_MAX {
             return Err(Error::Invalid(format!(
@@ -80,7 +75,7 @@ impl Host {
         }
         // The index rises as ids must, and returns with the receiver's last id when a snapshot is restored.
         let message = Envelope { id: self.head().index.next().0, command, wants_answer: true };
-        let delivery = construct!(Delivery { sender: sender.to_owned(), messages: vec![message] });
+        let delivery = Delivery { sender: sender.to_owned(), messages: vec![message], ..Delivery::default() };
         let user = if self.user.is_empty() { String::new() } else { outbox::user_of(sender) };
         let mut done = self.submit(vec![Operation { user, ..Act::Deliver(delivery).into() }])?;
         done.outcomes[0].outcome = outcome_of_message(&done)?;
@@ -102,7 +97,6 @@ impl Host {
     }
 
     /// Fires a timer or reply that is due. An overdue request ends as `unknown`, the hardest case.
-    #[doc(hidden)]
     pub fn fire(&mut self, entry: &Entry) -> Result<(Attempt, Done), Error> {
         if let Some(request) = &entry.request {
             return self.settle(Receipt::new(entry.id, Status::Unknown, request.ending()));

@@ -79,7 +79,6 @@ pub struct CompileLimits {
 
 impl CompileLimits {
     /// The highest limits that the settings of a node allow.
-    #[doc(hidden)]
     pub const HIGHEST: CompileLimits = CompileLimits { memory_bytes_max: 64 << 30, seconds_max: 3_600 };
 }
 
@@ -144,7 +143,6 @@ impl Compiler {
     }
 
     /// Like [`compile`](Compiler::compile), with an urgency.
-    #[doc(hidden)]
     pub fn compile_with(&self, component: &[u8], urgency: Urgency) -> Result<Vec<u8>, CompileError> {
         self.run(COMPILE, component, urgency)
     }

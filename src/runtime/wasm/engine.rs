@@ -372,7 +372,6 @@ impl Engine {
     }
 
     /// Has the metrics show the memory of the instances that wait for a query or a batch.
-    #[doc(hidden)]
     pub fn register_memory(&self) {
         memory::register_part("idle_instances", &self.shared, |shared| {
             shared.warm_bytes.used() + shared.prepared_bytes.used()

@@ -255,14 +255,6 @@ impl ResourceLimiter for Limiter {
     }
 }
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `InstancePermit`")]
-pub type Place = InstancePermit;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `InstanceLimit`")]
-pub type Places = InstanceLimit;
-
 #[cfg(test)]
 mod tests {
     use super::*;

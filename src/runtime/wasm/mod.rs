@@ -54,9 +54,6 @@ pub use instance::{Budget, GuestSettings};
 pub use module::{LoadError, LoadedComponent};
 
 // The former names, for programs that use them.
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use module::Module;
 pub use query::QueryPool;
 pub use validate::{Inspected, Limits, Look, Rejected, inspect, look};
 pub use wasi::ALLOWED as WASI_ALLOWED;

@@ -129,7 +129,6 @@ impl LoadedComponent {
 
     /// Like [`guest`](Module::guest), for one instance whose work is optional. It counts as an idle one, so
     /// that it never takes the place of a batch's, and its memories grow by at most `growth_bytes_max`.
-    #[doc(hidden)]
     pub fn spare_guest(
         &self,
         seed: [u8; 32],
@@ -162,7 +161,6 @@ impl LoadedComponent {
     }
 
     /// The linear memories of each of its instances.
-    #[doc(hidden)]
     pub fn memories(&self) -> Memories {
         Memories::of(&self.shared.parts.component, self.has_heap())
     }
@@ -205,7 +203,3 @@ fn link(engine: &Engine, parts: &Parts, world: World) -> wasmtime::Result<Export
         World::Resident => Exports::Resident(resident::ResidentPre::new(pre)?),
     })
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `LoadedComponent`")]
-pub type Module = LoadedComponent;

@@ -122,13 +122,11 @@ impl QueryPool {
     }
 
     /// Sets whether instances stay in use when the state changes.
-    #[doc(hidden)]
     pub fn with_checked_caches(self, checks_caches: bool) -> QueryPool {
         QueryPool { checks_caches, ..self }
     }
 
     /// Asks a typed guest whether its queries can take a blank position.
-    #[doc(hidden)]
     pub fn probed(self) -> Result<QueryPool, Fault> {
         let view = QueryView { index: 0, time: 0, revision: 1 };
         let call_state =
@@ -142,13 +140,11 @@ impl QueryPool {
     }
 
     /// Whether the guest has said that its queries can take a blank position.
-    #[doc(hidden)]
     pub fn is_observable(&self) -> bool {
         self.is_observable
     }
 
     /// Runs one part of a query, in an instance that serves no other.
-    #[doc(hidden)]
     pub fn query_once(
         &self,
         call_state: CallState,
@@ -276,7 +272,6 @@ impl QueryPool {
     }
 
     /// Drops the instances that are too old for a query at `time_ms`.
-    #[doc(hidden)]
     pub fn expire(&self, time_ms: u64) {
         let is_old = |warm: &mut Warm| warm.began_ms.abs_diff(time_ms) > AGE_MS_MAX;
         let _dropped_after_the_lock = Vec::from_iter(self.idle.lock().extract_if(.., is_old));

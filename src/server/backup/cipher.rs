@@ -30,7 +30,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The source of a key for encrypted backups. A key has 32 random bytes, in hexadecimal or base64, as
 /// `openssl rand -hex 32` prints them.
 #[derive(Clone)]
-#[non_exhaustive]
 pub enum BackupKey {
     /// A file with the key.
     File(PathBuf),

@@ -93,7 +93,6 @@ impl RestoreOptions {
 
     /// Like [`choose`](RestoreOptions::choose), but fails if a backup that cannot be read may be the right
     /// one.
-    #[doc(hidden)]
     pub fn select<'b>(
         &self,
         repository: &Repository,

@@ -55,7 +55,6 @@ pub struct Catalog {
     /// By the machine's name.
     pub(crate) reserved_functions: Arc<BTreeMap<String, ReservedFunctions>>,
     /// The destinations of webhooks, by name.
-    #[doc(hidden)]
     pub destinations: BTreeMap<Arc<str>, Arc<Destination>>,
     /// The balancer's settings.
     pub(crate) balance: BalanceSettings,

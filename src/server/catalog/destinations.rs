@@ -109,7 +109,6 @@ impl Destination {
     }
 
     /// Whether a machine may use it.
-    #[doc(hidden)]
     pub fn admits(&self, machine: &str) -> bool {
         self.machines.iter().any(|pattern| environment::matches(pattern, machine))
     }

@@ -42,29 +42,6 @@ mod stream;
 mod throttle;
 mod wire;
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `RpcError`")]
-pub type AskError = RpcError;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `HandshakeRefusal`")]
-pub type Refusal = HandshakeRefusal;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `FileId`")]
-pub type BulkName = FileId;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `AdmissionError`")]
-pub type NotAdmitted = AdmissionError;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `Download`")]
-pub type Bulk = Download;
-
-#[doc(hidden)]
-pub use self::PeerHandler as Host;
-
 #[cfg(test)]
 mod tests;
 
@@ -281,12 +258,6 @@ impl Net {
         for link in self.peers.all() {
             link.send_rollback_count(age);
         }
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `set_rollback_count`")]
-    pub fn grow_older(&self, age: u64) {
-        self.set_rollback_count(age);
     }
 
     /// The certificates in use for accepting and for making connections; none without TLS.

@@ -115,7 +115,6 @@ impl Hub {
 
     /// Holds back progress below `revision` until its events are published. Must be called before clients can
     /// see the revision, so that progress is never behind an earlier answer of this replica.
-    #[doc(hidden)]
     pub fn announce(&self, revision: Revision) {
         self.announced.store(revision.0, Ordering::SeqCst);
     }
@@ -219,7 +218,6 @@ impl Hub {
     }
 
     /// Wakes all watchers. Each goes on where it was.
-    #[doc(hidden)]
     pub fn wake_all(&self) {
         let mut wakers = Vec::new();
         self.send_all_away(&mut self.present.lock(), &mut wakers);

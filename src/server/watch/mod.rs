@@ -31,10 +31,6 @@ mod shared;
 mod subscription;
 pub mod watcher;
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `RevisionEvents`")]
-pub type Revised = RevisionEvents;
-
 #[cfg(test)]
 mod tests;
 
@@ -47,9 +43,6 @@ pub use self::watcher::{HistoryView, Step, Watcher};
 pub use crate::messages::watch_filter::{KeySpan, Selection};
 
 // The former names, for programs that use them.
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use self::watcher::Standing;
 
 use crate::id::Revision;
 use crate::machine::event::Event;

@@ -237,11 +237,3 @@ impl Drop for Watcher {
         self.hub.leave(&self.subscription);
     }
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `ProgressHandle`")]
-pub type Asker = ProgressHandle;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `HistoryView`")]
-pub type Standing<'v> = HistoryView<'v>;

@@ -432,14 +432,14 @@ impl {client} {{
 
     /// Uses any machine with this interface.
     pub fn for_machine(client: statehouse::Client, machine: &str) -> Self {{
-        Self::with_options(client, machine, statehouse::client::SessionOptions::default())
+        Self::with_options(client, machine, statehouse::SessionOptions::default())
     }}
 
     /// Also sets the session's time to live, and the time limit of its commands.
     pub fn with_options(
         client: statehouse::Client,
         machine: &str,
-        options: statehouse::client::SessionOptions,
+        options: statehouse::SessionOptions,
     ) -> Self {{
         Self {{ connection: connection::Connection::new(client, machine, options) }}
     }}
@@ -448,12 +448,12 @@ impl {client} {{
     pub async fn keep_lease(
         &self,
         ttl: std::time::Duration,
-    ) -> Result<statehouse::client::KeptLease, statehouse::error::Error> {{
+    ) -> Result<statehouse::KeptLease, statehouse::Error> {{
         self.connection.keep_lease(ttl).await
     }}
 
     /// Closes the session. A later command opens a new one.
-{close_attribute}    pub async fn close(&self) -> Result<(), statehouse::error::Error> {{
+{close_attribute}    pub async fn close(&self) -> Result<(), statehouse::Error> {{
         self.connection.close().await
     }}
 "#

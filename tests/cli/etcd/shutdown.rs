@@ -10,7 +10,7 @@ use statehouse::api::Server;
 use statehouse::client::Client;
 use statehouse::config::{Limits, Listen};
 use statehouse::error::Error;
-use statehouse::node::types::Consistency;
+use statehouse::messages::Consistency;
 use statehouse::proto::etcd::etcdserverpb as pb;
 use statehouse::proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use statehouse::proto::etcd::etcdserverpb::raw::watch_client::WatchClient;

@@ -6,7 +6,7 @@ use rustix::process::Signal;
 use statehouse::client::Client;
 use statehouse::error::Error;
 use statehouse::id::Revision;
-use statehouse::node::types::{KeySpan, WatchSpec};
+use statehouse::messages::{KeySpan, WatchSpec};
 use statehouse::proto::v1;
 use statehouse::proto::v1::watch_request::Request as Asked;
 use statehouse::proto::v1::watch_response::Response;

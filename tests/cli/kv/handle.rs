@@ -7,7 +7,7 @@ use statehouse::Client;
 use statehouse::client::{Kv, KvWatch};
 use statehouse::error::Error;
 use statehouse::kv::messages::{Compare, Event, EventType, KeyValue, PutRequest, RequestOp, TxnRequest};
-use statehouse::node::types::{KeySpan, WatchSpec};
+use statehouse::messages::{KeySpan, WatchSpec};
 use tokio::time::timeout;
 
 use crate::harness::cluster::ThreeNodes;

@@ -7,7 +7,7 @@ use statehouse::client::Client;
 use statehouse::error::Error;
 use statehouse::kv::Call;
 use statehouse::kv::messages::PutRequest;
-use statehouse::node::types::{KeySpan, WatchSpec};
+use statehouse::messages::{KeySpan, WatchSpec};
 use statehouse::proto::etcd::etcdserverpb::LeaseGrantRequest;
 use statehouse::proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use statehouse::proto::etcd::v3lockpb::LockRequest;

@@ -46,9 +46,7 @@ impl<'a> Deployed<'a> {
 
     /// The same with further options, without a look at the machines.
     fn serve(folder: &'a Path, data: &str, preparation: Option<&str>, options: &[&str]) -> Deployed<'a> {
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/delivery/shifted_clock.c");
-        let clock = folder.join("clock.so");
-        run_with(Command::new("cc").args(["-shared", "-fPIC", source, "-o"]).arg(&clock), b"").ok();
+        let clock = crate::delivery::clock_library(folder);
         let facts: Value = serde_json::from_str(&read(folder, "facts.json")).unwrap();
         let shift_s = (facts["killed_s"].as_u64().unwrap() + OUTAGE_S) as i64 - now_seconds() as i64;
         let shifted = |mut command: Command| {

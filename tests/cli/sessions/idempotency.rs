@@ -9,7 +9,7 @@ use statehouse::error::Error;
 use statehouse::kv::Call;
 use statehouse::kv::messages::PutRequest;
 use statehouse::machine::outcome::Outcome;
-use statehouse::node::types::Consistency;
+use statehouse::messages::Consistency;
 use statehouse::proto::v1::apply_stream_response::Result as StreamResult;
 use statehouse::proto::v1::{self, commands_client::CommandsClient};
 

@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use statehouse::client::Client;
-use statehouse::node::types::KeySpan;
+use statehouse::messages::KeySpan;
 use statehouse::tls::TlsFiles;
 
 use super::*;

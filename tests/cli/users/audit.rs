@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use statehouse::client::Client;
 use statehouse::kv::messages::{PutRequest, RangeRequest, Request, RequestOp, TxnRequest};
-use statehouse::node::types::{KeySpan, WatchSpec};
+use statehouse::messages::{KeySpan, WatchSpec};
 
 use crate::etcd::kv_client;
 use crate::harness::process::{Node, directory, json_lines, run_with, serve_command};

@@ -6,7 +6,7 @@ use statehouse::client::Client;
 use statehouse::error::Error;
 use statehouse::kv::Call;
 use statehouse::kv::messages::PutRequest;
-use statehouse::node::types::{KeySpan, WatchSpec, Watched};
+use statehouse::messages::{KeySpan, WatchSpec, Watched};
 use statehouse::proto::etcd::etcdserverpb::WatchResponse;
 use statehouse::proto::etcd::etcdserverpb::raw::watch_client::WatchClient;
 use statehouse::proto::etcd::v3lockpb::lock_client::LockClient;

@@ -47,7 +47,6 @@ use world::World;
 pub struct Rng(pub u64);
 
 impl Rng {
-    #[doc(hidden)]
     #[allow(clippy::should_implement_trait, reason = "the numbers never end")]
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -57,7 +56,6 @@ impl Rng {
     }
 
     /// A number below `end`.
-    #[doc(hidden)]
     pub fn below(&mut self, end: u64) -> u64 {
         self.next() % end
     }
@@ -73,7 +71,6 @@ impl Rng {
     }
 
     /// True once in `every` times, on average.
-    #[doc(hidden)]
     pub fn one_in(&mut self, every: u64) -> bool {
         self.below(every) == 0
     }

@@ -37,7 +37,6 @@ type Sent = Result<Result<u64, SendFailure>, CallError>;
 
 impl CallState {
     /// Sets a timer, which repeats if `interval_ms` is not 0.
-    #[doc(hidden)]
     pub fn schedule(&mut self, command: Bytes, at_ms: u64, interval_ms: u64) -> Sent {
         self.charge_outbox_change("messages.schedule")?;
         if at_ms.saturating_sub(self.time_ms()).max(interval_ms) > DELAY_MS_MAX {
@@ -53,7 +52,6 @@ impl CallState {
     }
 
     /// Deletes a timer, also one that has failed, or cancels a request. Returns whether there was one.
-    #[doc(hidden)]
     pub fn cancel(&mut self, id: u64) -> Result<bool, CallError> {
         self.charge_outbox_change("messages.cancel")?;
         let mut outbox = self.outbox();
@@ -71,7 +69,6 @@ impl CallState {
     }
 
     /// Sends a request, whose `deadline_ms` still counts from now.
-    #[doc(hidden)]
     pub fn start_request(
         &mut self,
         target: String,
@@ -93,7 +90,6 @@ impl CallState {
     }
 
     /// Sends a message or a webhook.
-    #[doc(hidden)]
     pub fn send(&mut self, kind: Kind, target: String, payload: Bytes, reply: Option<Bytes>) -> Sent {
         self.charge_outbox_change(if kind == Kind::Webhook { "messages.post" } else { "messages.send" })?;
         if !is_name(&target) {

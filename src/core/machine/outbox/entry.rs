@@ -29,7 +29,6 @@ pub enum Kind {
 }
 
 impl Kind {
-    #[doc(hidden)]
     pub fn name(self) -> &'static str {
         match self {
             Kind::Timer => "timer",
@@ -112,13 +111,11 @@ pub struct Entry {
 }
 
 impl Entry {
-    #[doc(hidden)]
     pub fn kind_name(&self) -> &'static str {
         if self.request.is_some() { "request" } else { self.kind().name() }
     }
 
     /// The payload for listings. That of a request follows its method and path.
-    #[doc(hidden)]
     pub fn shown_payload(&self) -> Bytes {
         match &self.request {
             Some(request) if self.payload.is_empty() => request.to_string().into(),
@@ -128,14 +125,12 @@ impl Entry {
     }
 
     /// For a webhook: whether an attempt that the log records may have taken effect.
-    #[doc(hidden)]
     pub fn is_in_doubt(&self) -> bool {
         !self.reason.is_empty() && !self.is_unsent || self.claim != 0
     }
 
     /// Whether it is a request or webhook that has certainly had no effect, if all its attempts were claimed.
     /// The history that a restore or a rollback has dropped may have had a claim.
-    #[doc(hidden)]
     pub fn is_claimable(&self, summary: &Summary) -> bool {
         self.kind() == Kind::Webhook && !self.is_in_doubt() && self.id > summary.fork_id
     }
@@ -146,13 +141,11 @@ impl Entry {
     }
 
     /// The attempts that have failed or were refused in a row.
-    #[doc(hidden)]
     pub fn failures(&self) -> u32 {
         self.attempts.saturating_add(self.refusals())
     }
 
     /// The bytes that it counts against the setting `outbox_bytes`.
-    #[doc(hidden)]
     pub fn bytes(&self) -> u64 {
         let reply = self.reply.as_ref().map_or(0, Bytes::len);
         let outcome = self.receipt.as_ref().or(self.last_response.as_deref()).map_or(0, Receipt::bytes);
@@ -161,7 +154,6 @@ impl Entry {
     }
 
     /// The command that the machine itself will receive: that of a timer, or of a reply.
-    #[doc(hidden)]
     pub fn own_command(&self) -> Option<&[u8]> {
         match self.kind() {
             Kind::Timer | Kind::Reply => Some(&self.payload[..]),
@@ -169,7 +161,6 @@ impl Entry {
         }
     }
 
-    #[doc(hidden)]
     pub fn lane(&self) -> Lane {
         match self.kind() {
             Kind::Timer | Kind::Reply => Lane::Timers,

@@ -36,42 +36,32 @@ const ANSWERS_BYTES: usize = 256 << 10;
 /// Messages from one machine, in the order of their ids. The answer has the outcomes of one or more of the
 /// first ones.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[non_exhaustive]
 pub struct Delivery {
     #[prost(string, tag = "1")]
-    #[doc(hidden)]
     pub sender: String,
     /// The time of the first use of the sender's outbox.
     #[prost(uint64, tag = "2")]
-    #[doc(hidden)]
     pub since_ms: u64,
     #[prost(message, repeated, tag = "3")]
-    #[doc(hidden)]
     pub messages: Vec<Envelope>,
     /// Whether the sender lacks the right. Only the receiver can end such messages, because it may have
     /// applied them before the right was revoked.
     #[prost(bool, tag = "4")]
-    #[doc(hidden)]
     pub is_denied: bool,
     /// How many messages, each caused by the one before, have led to these. See `chain`.
     #[prost(uint32, tag = "5")]
-    #[doc(hidden)]
     pub hops: u32,
     /// The number of each message; 0 or missing if it has none. See `accounts`.
     #[prost(uint64, repeated, tag = "6")]
-    #[doc(hidden)]
     pub numbers: Vec<u64>,
     /// An entry of the sender's log by which it had sent the messages.
     #[prost(message, optional, tag = "7")]
-    #[doc(hidden)]
     pub source: Option<LogPoint>,
     /// The strangers that caused messages, by the ids of those: for the receiver's guard.
     #[prost(btree_map = "uint64, fixed64", tag = "8")]
-    #[doc(hidden)]
     pub culprits: BTreeMap<u64, u64>,
     /// The lineages of the messages that have one, by their ids.
     #[prost(btree_map = "uint64, bytes", tag = "9")]
-    #[doc(hidden)]
     pub lineages: BTreeMap<u64, Vec<u8>>,
 }
 
@@ -142,7 +132,6 @@ impl Inbox {
 
 impl Delivery {
     /// Reads the next delivery of the machine `sender`. `queued` are the first places of one of its lanes.
-    #[doc(hidden)]
     pub fn read(view: &dyn View, sender: &str, queued: &[Due]) -> Result<Delivery, Fault> {
         let since_ms = rows::summary(view)?.map_or(0, |summary| summary.since_ms);
         let mut delivery = Delivery { sender: sender.to_owned(), since_ms, ..Delivery::default() };
@@ -170,14 +159,12 @@ impl Delivery {
     }
 
     /// Marks the delivery as denied, and removes its commands.
-    #[doc(hidden)]
     pub fn deny(&mut self) {
         self.is_denied = true;
         self.messages.iter_mut().for_each(|message| message.command = Bytes::new());
     }
 
     /// The outcome of a message that its sender has no right to send.
-    #[doc(hidden)]
     pub fn denial(&self, id: u64) -> Receipt {
         let user = user_of(&self.sender);
         Receipt::new(

@@ -32,14 +32,11 @@ const IDS_PER_MS: u64 = 1_000;
 
 /// An operation on a machine's outbox.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[non_exhaustive]
 pub struct OutboxStep {
     #[prost(oneof = "Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
-    #[doc(hidden)]
     pub step: Option<Step>,
     /// The owners of its entries whose limits have changed since. From cluster version 9 on.
     #[prost(message, repeated, tag = "30")]
-    #[doc(hidden)]
     pub owners: Vec<Owner>,
 }
 

@@ -140,7 +140,6 @@ pub(super) struct ReadExtent {
 
 impl Resident {
     /// Has an instance save its state, and uses it up for the probes of [`prove`](Self::prove).
-    #[doc(hidden)]
     pub fn save(&mut self, mut at: Replayed, sink: Box<dyn Write + Send>) -> Result<Probes, Halt> {
         at.save(sink)?;
         let batches = std::mem::take(&mut at.recent).0;
@@ -151,7 +150,6 @@ impl Resident {
     ///
     /// # Errors
     /// `CannotRestore` and `CannotSave`, if the guest fails.
-    #[doc(hidden)]
     pub fn prove(&mut self, saved: Saved, probes: &Probes) -> Result<RoundTrip, Halt> {
         let (restored, reading) = self.restore_from(saved, BudgetFactors::USUAL)?;
         let (round_trip, restored) = self.save_again(restored, reading)?;
@@ -159,7 +157,6 @@ impl Resident {
     }
 
     /// Proves the last snapshot, without probes. Without a snapshot, there is nothing to lose.
-    #[doc(hidden)]
     pub fn round_trip(&mut self, history: &dyn History) -> Result<RoundTrip, Halt> {
         self.stand_ins.extend(history.stand_ins()?);
         match history.saved()? {
@@ -175,7 +172,6 @@ impl Resident {
     ///
     /// # Errors
     /// `CannotRestore`, if `restore` fails.
-    #[doc(hidden)]
     pub fn try_handover(&mut self, saved: Saved, trailer_bytes: u64) -> Result<Option<String>, Halt> {
         let (restored, reading) = self.restore_from(saved, BudgetFactors::USUAL)?;
         let unread_bytes = if reading.unread_bytes > trailer_bytes { reading.unread_bytes } else { 0 };
@@ -190,7 +186,6 @@ impl Resident {
 
     /// Tests whether the assumed module accepts the input of an `upgrade` to it, after it has restored
     /// `saved`.
-    #[doc(hidden)]
     pub fn accepts_upgrade(&mut self, saved: Saved, upgrade: Upgrade) -> Result<bool, Halt> {
         let module = upgrade.module();
         let index = saved.head.index.next();

@@ -35,13 +35,11 @@ impl Reader {
     }
 
     /// Whether the last query asked for its user, roles or claims.
-    #[doc(hidden)]
     pub fn was_user_asked(&self) -> bool {
         self.was_user_asked
     }
 
     /// Takes the lines that the last query printed.
-    #[doc(hidden)]
     pub fn take_log_lines(&mut self) -> Vec<LogLine> {
         std::mem::take(&mut self.log_lines)
     }
@@ -53,7 +51,6 @@ impl Reader {
     }
 
     /// Drops an instance that is behind `index`, from which on a snapshot is the shorter way.
-    #[doc(hidden)]
     pub fn forget_before(&mut self, index: Index) {
         self.at.take_if(|at| at.index() < index);
     }

@@ -99,7 +99,6 @@ impl Resident {
     }
 
     /// Brings an instance that has run inputs and nothing else to `up_to`, or rebuilds one there.
-    #[doc(hidden)]
     pub fn follow(
         &mut self,
         standby: Option<Replayed>,
@@ -110,13 +109,11 @@ impl Resident {
     }
 
     /// Has all later rebuilds use a corrected module, to try it before it is in the log.
-    #[doc(hidden)]
     pub fn assume(&mut self, replacement: Replacement) {
         self.stand_ins.extend([(Index(u64::MAX), replacement)].into());
     }
 
     /// Rebuilds an instance with the machine's state, from the standby instance if there is one.
-    #[doc(hidden)]
     pub fn reach(&mut self, applied_state: &AppliedState, history: &dyn History) -> Result<Replayed, Halt> {
         self.rebuild_as(applied_state, history, 1)
     }

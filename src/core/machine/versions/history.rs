@@ -69,7 +69,6 @@ pub struct History {
 }
 
 impl History {
-    #[doc(hidden)]
     pub fn read(view: &dyn View) -> Result<History, Fault> {
         decode(view.get(Table::Leases, KEY)?)
     }
@@ -79,13 +78,11 @@ impl History {
     }
 
     /// The module to which a rollback of the code returns. Each rollback goes further back.
-    #[doc(hidden)]
     pub fn previous(&self) -> Option<Digest> {
         digest(&self.changes.last()?.fallback)
     }
 
     /// The module before the last change, if that was a rollback of the code.
-    #[doc(hidden)]
     pub fn undone(&self) -> Option<Digest> {
         let last =
             self.changes.last().filter(|last| matches!(last.cause(), Cause::Rollback | Cause::Guard))?;
@@ -93,7 +90,6 @@ impl History {
     }
 
     /// The index of the last change; 0 without one.
-    #[doc(hidden)]
     pub fn last_index(&self) -> u64 {
         self.changes.last().map_or(0, |change| change.index)
     }

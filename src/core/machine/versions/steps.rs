@@ -26,10 +26,8 @@ use crate::machine::view::View;
 
 /// An operation that follows an upgrade, or changes how the module runs.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[non_exhaustive]
 pub struct VersionStep {
     #[prost(oneof = "VersionAct", tags = "1, 2, 3, 4, 5, 6, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22")]
-    #[doc(hidden)]
     pub step: Option<VersionAct>,
 }
 

@@ -15,9 +15,6 @@
 mod backlog;
 mod row;
 mod sync_times;
-#[doc(hidden)]
-#[deprecated(note = "renamed to `LogDbOptions`")]
-pub type LogSizes = LogDbOptions;
 
 #[cfg(test)]
 mod tests;
@@ -161,14 +158,12 @@ pub struct LogReader {
 
 impl LogReader {
     /// Has the metrics show the memory of the log's database.
-    #[doc(hidden)]
     pub fn register_memory(&self) {
         memory::register_part("log_buffers", &self.db, |db| db.buffered_bytes(&[FamilyName::DEFAULT]));
         memory::register_part("file_indexes", &self.db, |db| db.index_bytes(&[FamilyName::DEFAULT]));
     }
 
     /// Begins a pass over the checksums of the log's tables.
-    #[doc(hidden)]
     pub fn scrub(&self) -> Scrub {
         Scrub::new(&self.db, &[FamilyName::DEFAULT], &[], LAST_KEY)
     }

@@ -95,20 +95,17 @@ impl Drop for LogThread {
 
 impl LogQueue {
     /// The present speed of the disk. Never waits for it.
-    #[doc(hidden)]
     pub fn disk_speed(&self) -> DiskSpeed {
         self.times.speed()
     }
 
     /// Queues a sync that only measures the disk.
-    #[doc(hidden)]
     pub fn probe(&self) {
         // Fails only if the log is closed.
         let _ = self.sender.send(LogCommand::Probe);
     }
 
     /// Frees the space of truncated entries. Blocks.
-    #[doc(hidden)]
     pub fn compact_deleted(&self) -> Result<(), Fault> {
         if self.db.file_bytes(FamilyName::DEFAULT, &[], &[0xff; 18]) < COMPACTION_BYTES_MIN {
             return Ok(());
@@ -119,7 +116,6 @@ impl LogQueue {
 
     /// Removes truncated entries from all files, however few they are. Blocks while it compacts. The files of
     /// the write-ahead log are kept for reuse, so the log's thread then overwrites them.
-    #[doc(hidden)]
     pub fn wipe_deleted(&self) -> Result<(), Fault> {
         self.db.flush(&[FamilyName::DEFAULT])?;
         self.db.compact_deleted(FamilyName::DEFAULT)?;
@@ -135,7 +131,6 @@ impl LogQueue {
 
     /// Queues `writes` without waking the thread. The caller must then call
     /// [`write_inline`](Self::write_inline).
-    #[doc(hidden)]
     pub fn stage(&self, writes: Vec<LogWrite>) -> Result<(), Fault> {
         self.db.check()?;
         self.sender.send_quietly(LogCommand::Write(writes)).map_err(|_| self.closed())
@@ -143,7 +138,6 @@ impl LogQueue {
 
     /// Writes, syncs and reports the queued writes on the calling thread. If the log is busy or its disk is
     /// slow, leaves them to the log thread and returns `None`.
-    #[doc(hidden)]
     pub fn write_inline(&self) -> Option<InlineWrite<'_>> {
         self.run_inline(LogWriter::write_queued).then(|| InlineWrite(self))
     }
@@ -172,12 +166,6 @@ impl LogQueue {
     pub fn preallocate(&self) {
         // If this fails, the log is closed, and there will be no later writes.
         let _ = self.sender.send(LogCommand::LayOut(LAID_OUT_FILES));
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `preallocate`")]
-    pub fn lay_out(&self) {
-        self.preallocate();
     }
 }
 

@@ -66,7 +66,6 @@ impl SnapshotReader {
     }
 
     /// Whether a guest has restored it before it took effect.
-    #[doc(hidden)]
     pub fn is_proved(&self) -> bool {
         self.is_proved
     }

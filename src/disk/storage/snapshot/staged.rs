@@ -79,12 +79,6 @@ impl Staging {
         written.map_err(|e| io_fault("writing", &self.path, &e))
     }
 
-    #[doc(hidden)]
-    #[deprecated(note = "use `append`, which does not need whole syncs")]
-    pub fn write(&mut self, piece: &[u8]) -> Result<Option<File>, Fault> {
-        Ok(self.append(piece)?.map(|(file, _)| file))
-    }
-
     /// Makes the snapshot durable. Its bytes were checked as they arrived, and each block is checked again
     /// when it is read.
     ///
@@ -139,12 +133,6 @@ impl Snapshots {
             renamed => renamed.and_then(|()| sync_directory(&self.directory)),
         };
         renamed.map_err(|e| io_fault("renaming", &staged, &e))
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `activate_staged`")]
-    pub fn put_in_force(&self, group: GroupId, index: Index) -> Result<(), Fault> {
-        self.activate_staged(group, index)
     }
 
     /// Drops a staged snapshot that is not needed.

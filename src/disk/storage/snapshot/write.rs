@@ -86,7 +86,6 @@ impl SnapshotWriter {
     }
 
     /// Ends the file, so that it can be read before it takes effect.
-    #[doc(hidden)]
     pub fn seal(self) -> Result<SealedSnapshot, Fault> {
         let blocks = self.blocks.lock().take();
         let file = blocks.ok_or_else(failed_before).and_then(Blocks::end);

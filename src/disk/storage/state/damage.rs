@@ -13,19 +13,16 @@ use crate::storage::scrub::{LAST_KEY, Scrub, Skipped};
 
 impl StateDb {
     /// Opens a damaged state that cannot be salvaged yet. A bad block then fails only the reads that meet it.
-    #[doc(hidden)]
     pub fn open_damaged(directory: &Path, sizes: StateSizes) -> Result<(StateDb, Opened), Error> {
         StateDb::open_with(directory, sizes, Compactions::Off)
     }
 
     /// Whether it was opened with [`open_damaged`](Self::open_damaged). Only a restart ends that.
-    #[doc(hidden)]
     pub fn runs_damaged(&self) -> bool {
         self.db.compactions() == Compactions::Off
     }
 
     /// Begins a pass over the checksums of one machine, or of all.
-    #[doc(hidden)]
     pub fn scrub(&self, group: Option<GroupId>) -> Scrub {
         match group.map(|group| self.place(group).now()) {
             Some(generation) => Scrub::new(&self.db, &FAMILIES, generation.start(), &generation.end()),
@@ -34,7 +31,6 @@ impl StateDb {
     }
 
     /// The holes that a salvage would leave in a machine, by the keys that a scrub of all has `skipped`.
-    #[doc(hidden)]
     pub fn foreseen_holes(&self, group: GroupId, skipped: &[Skipped]) -> Holes {
         if skipped.iter().any(|keys| keys.family == generation::FAMILY) {
             return Holes::everything(0);
@@ -59,7 +55,6 @@ impl StateDb {
     }
 
     /// The bytes that the disk lacks for a salvage, by the keys that a scrub of all has `skipped`.
-    #[doc(hidden)]
     pub fn bytes_missing_for_salvage(&self, skipped: &[Skipped], old_files: OldFiles) -> Result<u64, Fault> {
         Ok(match old_files {
             OldFiles::Kept => salvage_space::missing_bytes_for_copy(self.db.path()),
@@ -70,26 +65,22 @@ impl StateDb {
     }
 
     /// Takes the problem of the last read of a snapshot view that has met a bad block.
-    #[doc(hidden)]
     pub fn take_bad_read(&self) -> Option<String> {
         self.db.take_bad_read()
     }
 
     /// Whether the `problem` of a read names a table file that the database no longer has.
-    #[doc(hidden)]
     pub fn has_replaced_file_of(&self, problem: &str) -> Result<bool, Fault> {
         let files = self.db.table_files()?;
         Ok(problem.contains(".sst") && !files.iter().any(|file| problem.contains(&file.name)))
     }
 
     /// Stops the database for a salvage if a bad block has caused `fault`. Returns the fault to report.
-    #[doc(hidden)]
     pub fn stop_if_bad_read(&self, fault: Fault) -> Fault {
         self.db.stop_if_bad_read(fault)
     }
 
     /// Stops the database for a salvage.
-    #[doc(hidden)]
     pub fn stop_damaged(&self, problem: &str) -> Fault {
         self.db.stop_damaged(problem)
     }

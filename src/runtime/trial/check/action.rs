@@ -105,10 +105,6 @@ fn digits(hex: &str) -> Result<Bytes, String> {
     Ok(bytes.into())
 }
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `TestAction`")]
-pub type Deed = TestAction;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -95,7 +95,6 @@ pub fn generate(examples: &[TestAction], words: &[Vec<u8>], seed: u64, count: us
 
 /// Replaces nine in ten of the commands and queries with calls that are generated from the types of
 /// `interface`. The rest stay, to test how the machine refuses them.
-#[doc(hidden)]
 pub fn make_typed(actions: &mut [TestAction], interface: &Interface, seed: u64) {
     let (mut chance, mut values) = (Rng::of(seed ^ 0x7479_7065_6400), Rng::of(seed ^ 0x7661_6c75_6500));
     let mut sampler = Sampler::new(|end| values.below(end));
@@ -241,10 +240,6 @@ fn span_of(command: &[u8], chance: &mut Rng, of: fn(&u8) -> bool) -> Option<Rang
     }
     if spans.is_empty() { None } else { Some(spans.swap_remove(chance.below(spans.len()))) }
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `Rng`")]
-pub type Chance = Rng;
 
 #[cfg(test)]
 mod tests {

@@ -52,7 +52,6 @@ pub mod action;
 pub mod certificate;
 pub mod difference;
 pub mod generate;
-#[doc(hidden)]
 pub mod growth;
 pub mod users;
 
@@ -70,9 +69,3 @@ pub use difference::Difference;
 pub use generate::{Rng, generate};
 
 // The former names, for programs that use them.
-#[doc(hidden)]
-#[allow(deprecated, reason = "a former name")]
-pub use action::Deed;
-#[doc(hidden)]
-#[allow(deprecated, reason = "a former name")]
-pub use generate::Chance;

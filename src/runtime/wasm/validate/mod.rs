@@ -70,13 +70,11 @@ impl Inspected<'_> {
     }
 
     /// Whether it imports `process`, or uses WasmGC or exceptions.
-    #[doc(hidden)]
     pub fn is_program_or_has_heap(&self) -> bool {
         has_import(&self.imports, "process") || super::heap::uses_features(&self.component)
     }
 
     /// The optional import that needs the highest cluster version, if the module has any.
-    #[doc(hidden)]
     pub fn newest_import(&self) -> Option<&'static OptionalImport> {
         let is_imported = |import: &&OptionalImport| has_import(&self.imports, import.name);
         OPTIONAL_IMPORTS.iter().filter(is_imported).max_by_key(|import| import.since)
@@ -132,7 +130,6 @@ pub fn imports(component: &[u8], interface: &str) -> bool {
 }
 
 /// Whether an accepted component is that of a resident machine.
-#[doc(hidden)]
 pub fn is_resident(component: &[u8]) -> bool {
     world::by_names(component).is_ok_and(|named| named.world == World::Resident)
 }

@@ -15,7 +15,6 @@ const NAME_BYTES_MAX: usize = 120;
 
 /// Why a module is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Rejected {
     /// The module exceeds the size limit.
     #[error(

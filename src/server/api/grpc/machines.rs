@@ -6,7 +6,6 @@ use crate::access::Right;
 use crate::api::auth::Caller;
 use crate::api::{GrpcResult, GrpcServices, PAGE_MAX, audit, page, refused};
 use crate::catalog::REPLICAS_DEFAULT;
-use crate::construct;
 use crate::error::Error;
 use crate::id::Index;
 use crate::machine::settings::Settings;
@@ -322,7 +321,7 @@ impl Machines for GrpcServices {
         if let Some(lost) = &preview.lost_keys {
             audit::note_details(format_args!("keys listed: {}", lost.keys.len()));
         }
-        Ok(Response::new(construct!(RollbackPreview { keys_withheld, ..preview })))
+        Ok(Response::new(RollbackPreview { keys_withheld, ..preview }))
     }
 
     async fn rollback(

@@ -5,7 +5,6 @@ use tonic::{Request, Response, Status};
 use crate::access::Right;
 use crate::api::auth::Caller;
 use crate::api::{GrpcResult, GrpcServices, audit, refused};
-use crate::construct;
 use crate::error::Error;
 use crate::messages::{OutboxChange, OutboxPage};
 use crate::node::Repair;
@@ -24,9 +23,7 @@ impl GrpcServices {
         let change = match (sweep, ids.is_empty()) {
             (None, false) => {
                 audit::note_details(format_args!("the entries {ids:?}"));
-                node.repair_outbox(&machine, repair, ids)
-                    .await
-                    .map(|ids| construct!(OutboxChange { ids, next: None }))
+                node.repair_outbox(&machine, repair, ids).await.map(|ids| OutboxChange { ids, next: None })
             }
             (Some(sweep), true) => {
                 let scope = if sweep.failed_only { "the failed entries" } else { "all entries" };

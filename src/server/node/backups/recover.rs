@@ -13,7 +13,6 @@ use prost::Message;
 use super::{append_gap, batch_of, take_over, with_accounts};
 use crate::backup::FenceChange;
 use crate::catalog::{Catalog, Change, FOUNDER, MachineRecord, Succession, Survivor};
-use crate::construct;
 use crate::entry::{Entry, EntryKind, GroupLog, LogWrite, Membership};
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, Digest, GroupId, Index, LogTime, NodeId, ReplicaId};
@@ -73,7 +72,6 @@ pub struct SurvivingMachine {
     /// Whether the replica was halted because it differed from the leader. It stays halted.
     pub halted: bool,
     /// Whether it has an outbox, or its module can use one. The recovery pauses it.
-    #[doc(hidden)]
     pub may_have_outbox: bool,
     group: GroupId,
     replica: ReplicaId,
@@ -147,7 +145,6 @@ impl Recovery {
 
     /// The messages and outcomes that this node has, but whose cause had not reached its replica of the other
     /// machine. The numbers are estimates, because no module runs here.
-    #[doc(hidden)]
     pub fn message_effects(&self) -> Result<MessageEffects, Error> {
         let cluster = self.directory.identity().map(|identity| identity.cluster).unwrap_or_default();
         let by_group = BTreeMap::from_iter(self.machines.iter().map(|machine| (machine.group.0, machine)));
@@ -190,10 +187,7 @@ impl Recovery {
         let is_uncounted =
             self.version < ClusterVersion::ACCOUNTS && saved.iter().any(|it| !it.peers.is_empty());
         let unchecked = is_uncounted.then(|| format!("the cluster has version {}", self.version));
-        Ok(construct!(MessageEffects {
-            pairs: pairs.into_values().collect(),
-            unchecked: Vec::from_iter(unchecked)
-        }))
+        Ok(MessageEffects { pairs: pairs.into_values().collect(), unchecked: Vec::from_iter(unchecked) })
     }
 
     /// Makes the node a cluster of its own. This cannot be undone.
@@ -329,7 +323,7 @@ mod tests {
         let mut batch = Batch::default();
         for index in [a.last.0, a.last.0 + 1] {
             let source = Some(LogPoint { cluster, group: a.group.0, index });
-            let delivery = construct!(Delivery { source, messages: vec![Envelope::default(); 2] });
+            let delivery = Delivery { source, messages: vec![Envelope::default(); 2], ..Delivery::default() };
             batch.operations.push(Act::Deliver(delivery).into());
             batch.operations.push(
                 Step::Settle(Receipts { source, ..Receipts::from(vec![Receipt::default(); 3]) }).into(),
@@ -338,8 +332,8 @@ mod tests {
         let log = recovery.found.logs.get_mut(&z.group).unwrap();
         let (term, data) = (log.hard_state.term, batch.encode_to_vec().into());
         log.entries.push(Entry { index: z.last.next(), term, kind: EntryKind::Batch, data });
-        let repeated = construct!(PairEffect { repeated: 2, ..PairEffect::new("a", "z", false) });
-        let lost = construct!(PairEffect { lost: 3, ..PairEffect::new("z", "a", false) });
+        let repeated = PairEffect { repeated: 2, ..PairEffect::new("a", "z", false) };
+        let lost = PairEffect { lost: 3, ..PairEffect::new("z", "a", false) };
         assert_eq!(recovery.message_effects().unwrap().pairs, [repeated, lost]);
     }
 }

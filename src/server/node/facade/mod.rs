@@ -313,12 +313,6 @@ impl Node {
         self.parts.base.lifecycle.request_tracker.draining_started().await;
     }
 
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `draining_started`")]
-    pub async fn leaves(&self) {
-        self.draining_started().await;
-    }
-
     /// Sets whether this node is creating the first machine of its cluster. Its start includes that.
     pub(crate) fn set_creating_first_machine(&self, is_creating: bool) {
         self.parts.base.lifecycle.creating_first_machine.send_replace(is_creating);

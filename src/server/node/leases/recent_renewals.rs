@@ -85,12 +85,6 @@ impl RecentRenewals {
     }
 }
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `cache_ttl_ms`")]
-pub fn moment_ms(ttl_ms: u64) -> u64 {
-    cache_ttl_ms(ttl_ms)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

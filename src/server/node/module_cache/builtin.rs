@@ -6,7 +6,6 @@
 use std::sync::LazyLock;
 
 use crate::catalog::{Catalog, MachineRecord, ModuleRecord};
-use crate::construct;
 use crate::error::Error;
 use crate::id::{ClusterVersion, Digest};
 use crate::machine::batch::KvModules;
@@ -69,7 +68,7 @@ pub(in crate::node) fn is_kv(catalog: &Catalog, module: Digest) -> bool {
 /// The modules of a catalog that are `builtin:kv`.
 pub(in crate::node) fn kv_modules(catalog: &Catalog) -> KvModules {
     let modules = catalog.modules.keys().filter(|module| is_kv(catalog, **module));
-    construct!(KvModules { digests: modules.map(|module| module.0.to_vec()).collect() })
+    KvModules { digests: modules.map(|module| module.0.to_vec()).collect() }
 }
 
 /// The names of machines of `builtin:kv` that `machine upgrade` would give another component.

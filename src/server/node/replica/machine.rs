@@ -14,7 +14,6 @@ use super::snapshot_findings::{Finding, way_out};
 use super::standby::ReplayCost;
 use super::{ReadState, Replica};
 use crate::catalog::MachineRecord;
-use crate::construct;
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, Digest, Index, LogTime, NodeId, StateHash};
 use crate::limit::{Limit, Permit, Rate};
@@ -158,9 +157,9 @@ impl OpenMachine {
                 Lane::Machine(name) => (EntryKind::Message, name),
                 Lane::Destination(name) => (EntryKind::Webhook, name),
             };
-            construct!(OutboxObstacle { kind: kind.name().into(), target, reason })
+            OutboxObstacle { kind: kind.name().into(), target, reason }
         };
-        Ok(Some(construct!(OutboxStatus {
+        Ok(Some(OutboxStatus {
             paused: summary.is_paused,
             timers: summary.timers,
             messages: summary.messages,
@@ -171,7 +170,7 @@ impl OpenMachine {
             bytes_max: state.applied.settings.in_force().outbox_bytes,
             blocked: obstacles.len() as u64,
             obstacles: obstacles.into_iter().take(OBSTACLES_MAX).map(describe).collect(),
-        })))
+        }))
     }
 
     /// Frees the instances that calls have not used lately. Never waits for one.
@@ -205,14 +204,12 @@ impl OpenMachine {
 
     /// The crashes of inputs that no client sent, if there were any.
     pub fn crashes(&self) -> Result<Option<UnattendedCrashes>, Fault> {
-        Ok(Crashes::read(&*self.replica.read_state().view)?.map(|crashes| {
-            construct!(UnattendedCrashes {
-                count: crashes.count,
-                kind: crashes.source().name().into(),
-                index: crashes.index,
-                time_ms: crashes.time_ms,
-                module: hex::encode(crashes.module),
-            })
+        Ok(Crashes::read(&*self.replica.read_state().view)?.map(|crashes| UnattendedCrashes {
+            count: crashes.count,
+            kind: crashes.source().name().into(),
+            index: crashes.index,
+            time_ms: crashes.time_ms,
+            module: hex::encode(crashes.module),
         }))
     }
 }

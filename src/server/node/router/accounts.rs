@@ -10,7 +10,6 @@ use futures_util::{StreamExt, stream};
 
 use super::Router;
 use crate::catalog::MachineRecord;
-use crate::construct;
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, GroupId, Index};
 use crate::machine::outbox::{Accounts, LogPoint};
@@ -55,7 +54,7 @@ impl Router {
             }
             None => PairEffect::of_deletion(&present, &others),
         };
-        construct!(MessageEffects { pairs, unchecked })
+        MessageEffects { pairs, unchecked }
     }
 
     /// The accounts of other machines with these, and the reasons why some may be missing.

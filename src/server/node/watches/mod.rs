@@ -632,7 +632,3 @@ impl LocalWatch {
         Ok(())
     }
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `WatchLimits`, and internal")]
-pub type Watches = limits::WatchLimits;

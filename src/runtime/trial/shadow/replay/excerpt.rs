@@ -19,7 +19,6 @@ pub struct Coverage {
 
 impl Coverage {
     /// Adds the keys of a span.
-    #[doc(hidden)]
     pub fn add(&mut self, table: Table, span: Span) {
         if is_empty(span) {
             return;
@@ -51,7 +50,6 @@ impl Coverage {
     }
 
     /// Whether the row of a key, or its absence, is known.
-    #[doc(hidden)]
     pub fn has(&self, table: Table, key: &[u8]) -> bool {
         self.around(table, key).is_some()
     }

@@ -47,7 +47,6 @@ use self::requests::Flights;
 use self::schedule::Schedule;
 use self::timer_turns::TimerTurns;
 use crate::catalog::MachineRecord;
-use crate::construct;
 use crate::error::{Error, Fault};
 use crate::id::{GroupId, Term};
 use crate::machine::batch::{Act, Operation};
@@ -280,7 +279,7 @@ impl Deliveries {
             Lane::Machine(receiver) => {
                 let delivery = Delivery::read(&*state.view, &sender.record.name, &due)?;
                 let receiver = sender.resolve(&receiver).into_owned();
-                Box::pin(self.deliver(sender, receiver, construct!(Delivery { hops, ..delivery })))
+                Box::pin(self.deliver(sender, receiver, Delivery { hops, ..delivery }))
             }
             Lane::Destination(destination) => Box::pin(self.post(sender, destination, due[0])),
         })
@@ -306,7 +305,7 @@ impl Deliveries {
     async fn propose(&self, sender: &Sender, step: Step) -> Result<(), Error> {
         let _inside = self.lifecycle.enter()?;
         let owners = self.changed_owners(sender, &step)?;
-        let operation = Operation::from(Act::Outbox(construct!(OutboxStep { step: Some(step), owners })));
+        let operation = Operation::from(Act::Outbox(OutboxStep { step: Some(step), owners }));
         self.router.propose_here(sender.replica.group, &operation).await.map(drop)
     }
 

@@ -16,7 +16,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::construct;
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, GroupId};
 use crate::machine::outbox::{Ids, STEP_ENTRIES_MAX, Step};
@@ -89,7 +88,7 @@ impl Outboxes {
     pub async fn list(&self, machine: &str, query: EntryQuery) -> Result<OutboxPage, Error> {
         let group = self.find(machine).await?;
         let answer = self.ask_leader(group, Some(OutboxPart::Entries(query))).await?;
-        Ok(construct!(OutboxPage { status: answer.status, entries: answer.entries, more: answer.more }))
+        Ok(OutboxPage { status: answer.status, entries: answer.entries, more: answer.more })
     }
 
     /// Retries or drops entries, and returns the ids of those that it has changed.
@@ -122,7 +121,7 @@ impl Outboxes {
         let query = SweepQuery { sweep, attempted_only: repair == Repair::Retry };
         let answer = self.ask_leader(self.find(machine).await?, Some(OutboxPart::Sweep(query))).await?;
         let OutboxChange { ids, next, .. } = answer.selected.unwrap_or_default();
-        Ok(construct!(OutboxChange { ids: self.repair(machine, repair, ids).await?, next }))
+        Ok(OutboxChange { ids: self.repair(machine, repair, ids).await?, next })
     }
 
     /// Pauses an outbox, or resumes it.
@@ -200,7 +199,7 @@ fn read(open: &OpenMachine, part: Option<OutboxPart>) -> Result<OutboxAnswer, Fa
         Some(OutboxPart::Entries(query)) => {
             (answer.entries, answer.more) = pages::entries(&*state.view, query, &open.obstacles())?;
             let bytes_max = state.applied.settings.in_force().outbox_bytes;
-            answer.status.get_or_insert(construct!(OutboxStatus { bytes_max }));
+            answer.status.get_or_insert(OutboxStatus { bytes_max, ..OutboxStatus::default() });
         }
         Some(OutboxPart::Sweep(query)) => answer.selected = Some(pages::select(&*state.view, query)?),
     }

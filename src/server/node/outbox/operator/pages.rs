@@ -5,7 +5,6 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use crate::construct;
 use crate::error::Fault;
 use crate::machine::outbox::{self, Entry, Kind, Lane, STEP_ENTRIES_MAX};
 use crate::machine::table_editor::shown;
@@ -43,7 +42,7 @@ pub(super) fn entries(
 fn describe(entry: Entry, obstacles: &BTreeMap<Lane, String>) -> OutboxEntry {
     let obstacle = obstacles.get(&entry.lane()).filter(|_| !entry.is_failed);
     let payload = entry.shown_payload();
-    construct!(OutboxEntry {
+    OutboxEntry {
         id: entry.id,
         kind: entry.kind_name().into(),
         failed: entry.is_failed,
@@ -57,7 +56,7 @@ fn describe(entry: Entry, obstacles: &BTreeMap<Lane, String>) -> OutboxEntry {
         created_at_ms: entry.created_ms,
         owner: entry.owner.as_ref().map(|owner| shown(&owner.user).into_owned()).unwrap_or_default(),
         target: entry.target,
-    })
+    }
 }
 
 /// The reason of an entry without the response of its destination, which release 0.3.0 stored with any
@@ -101,8 +100,5 @@ pub(super) fn select(view: &dyn View, query: SweepQuery) -> Result<OutboxChange,
     ids.sort_unstable();
     end = ids.get(STEP_ENTRIES_MAX - 1).map_or(end, |last| end.min(*last));
     ids.retain(|id| *id <= end);
-    Ok(construct!(OutboxChange {
-        ids,
-        next: (end < until).then_some(construct!(OutboxSweep { after: end, until, ..sweep }))
-    }))
+    Ok(OutboxChange { ids, next: (end < until).then_some(OutboxSweep { after: end, until, ..sweep }) })
 }

@@ -1,7 +1,6 @@
 //! Describes the effects of a rollback or a deletion on other machines, destinations and clients.
 
 use super::Versions;
-use crate::construct;
 use crate::error::Error;
 use crate::id::ClusterVersion;
 use crate::machine::versions;
@@ -45,21 +44,14 @@ impl Versions {
     pub(super) async fn compare(&self, local: Option<Box<LocalEffects>>) -> Option<ExternalEffects> {
         let LocalEffects { counts, present, after } = *local?;
         let messages = self.router.compare_messages(present, after).await;
-        let outbox = counts.entries.iter().map(|entries| {
-            construct!(OutboxEffects {
-                kind: entries.kind().name().into(),
-                target: entries.target.clone(),
-                sent: entries.sent(),
-                repeated: entries.repeated,
-                discarded: entries.discarded,
-            })
+        let outbox = counts.entries.iter().map(|entries| OutboxEffects {
+            kind: entries.kind().name().into(),
+            target: entries.target.clone(),
+            sent: entries.sent(),
+            repeated: entries.repeated,
+            discarded: entries.discarded,
         });
         let outbox = outbox.collect();
-        Some(construct!(ExternalEffects {
-            messages,
-            outbox,
-            idempotency_keys: counts.keys,
-            partial: counts.is_partial
-        }))
+        Some(ExternalEffects { messages, outbox, idempotency_keys: counts.keys, partial: counts.is_partial })
     }
 }

@@ -24,7 +24,6 @@ use prost::Message;
 pub(super) use self::data::CHECKS_MAX;
 pub(crate) use self::data::TableComparison;
 use self::reading::Reading;
-use crate::construct;
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, Digest, GroupId, Index};
 use crate::interface::breaking_changes;
@@ -160,7 +159,7 @@ impl Versions {
         let former = self.modules.module_interface(target.digest).await?;
         let changes = present.map(|present| breaking_changes(&present, former.as_deref()));
         let effects = self.compare(answer.effects).await;
-        Ok(construct!(RollbackPreview {
+        Ok(RollbackPreview {
             versions: answer.status,
             module: target.digest.to_string(),
             label: target.label,
@@ -168,7 +167,7 @@ impl Versions {
             lost_keys: answer.lost_keys,
             keys_withheld: false,
             effects,
-        }))
+        })
     }
 
     /// Rolls a machine back whose last change is at `last_index`. Returns the module and the index of the
@@ -491,9 +490,10 @@ mod tests {
 
     #[test]
     fn a_cluster_of_version_8_refuses_the_upgrades_that_would_discard_a_needed_state() {
-        let kept_state = Some(construct!(KeptStateStatus { index: 5, module: "a".into() }));
-        let upgraded = construct!(VersionStatus { module: "b".into(), last_index: 5, kept_state });
-        let rolled_back = construct!(VersionStatus { module: "a".into(), last_index: 6, ..upgraded.clone() });
+        let kept_state = Some(KeptStateStatus { index: 5, module: "a".into(), ..KeptStateStatus::default() });
+        let upgraded =
+            VersionStatus { module: "b".into(), last_index: 5, kept_state, ..VersionStatus::default() };
+        let rolled_back = VersionStatus { module: "a".into(), last_index: 6, ..upgraded.clone() };
         for (status, module, is_refused) in
             [(&upgraded, "b", true), (&upgraded, "c", false), (&rolled_back, "c", true)]
         {

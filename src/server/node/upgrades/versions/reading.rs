@@ -5,7 +5,6 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::catalog::MachineRecord;
-use crate::construct;
 use crate::error::Fault;
 use crate::machine::isolation::InstanceRule;
 use crate::machine::outbox::Accounts;
@@ -78,57 +77,51 @@ impl Reading<'_> {
 
     fn status(&self, history: &History, safeguards: &Safeguards) -> Result<VersionStatus, Fault> {
         let applied = &self.state.applied;
-        Ok(construct!(VersionStatus {
+        Ok(VersionStatus {
             module: applied.module.map(|module| module.to_string()).unwrap_or_default(),
             previous_module: history.previous().map(|module| module.to_string()).unwrap_or_default(),
             last_index: history.last_index(),
-            kept_state: safeguards.kept_at(self.state.applied.time.0).map(|kept| construct!(
-                KeptStateStatus {
-                    index: kept.index,
-                    time_ms: kept.time_ms,
-                    until_ms: kept.until_ms,
-                    module: hex::encode(&kept.module),
-                    commands: kept.commands,
-                    bytes: kept.bytes,
-                }
-            )),
-            guard: safeguards.guard_at(self.now_ms).map(|guard| construct!(GuardStatus {
+            kept_state: safeguards.kept_at(self.state.applied.time.0).map(|kept| KeptStateStatus {
+                index: kept.index,
+                time_ms: kept.time_ms,
+                until_ms: kept.until_ms,
+                module: hex::encode(&kept.module),
+                commands: kept.commands,
+                bytes: kept.bytes,
+            }),
+            guard: safeguards.guard_at(self.now_ms).map(|guard| GuardStatus {
                 until_ms: guard.until_ms,
                 crashes: guard.crashes,
                 crashes_max: guard.crashes_max,
-            })),
-            alarm: safeguards.alarm.as_ref().map(|alarm| construct!(AlarmStatus {
+            }),
+            alarm: safeguards.alarm.as_ref().map(|alarm| AlarmStatus {
                 index: alarm.index,
                 time_ms: alarm.time_ms,
                 module: hex::encode(&alarm.module),
                 crashes: alarm.crashes,
                 failed: alarm.has_failed,
-            })),
+            }),
             rolling_back: applied.is_rolling_back,
             isolated: InstanceRule::read(&*self.state.view)? == InstanceRule::Isolated,
             shares_instances: InstanceRule::read(&*self.state.view)? == InstanceRule::Shared,
-        }))
+        })
     }
 
     /// The creation and the changes. The first module is unknown once changes may have been dropped.
     fn entries(&self, history: History, present: &str) -> Vec<HistoryEntry> {
-        let creation = (history.changes.len() < CHANGES_MAX).then(|| {
-            construct!(HistoryEntry {
-                time_ms: self.record.created_ms,
-                module: history.changes.first().map_or(present.into(), |first| hex::encode(&first.previous)),
-                cause: "creation".into(),
-                ..HistoryEntry::default()
-            })
+        let creation = (history.changes.len() < CHANGES_MAX).then(|| HistoryEntry {
+            time_ms: self.record.created_ms,
+            module: history.changes.first().map_or(present.into(), |first| hex::encode(&first.previous)),
+            cause: "creation".into(),
+            ..HistoryEntry::default()
         });
-        let changes = history.changes.into_iter().map(|change| {
-            construct!(HistoryEntry {
-                index: change.index,
-                time_ms: change.time_ms,
-                module: hex::encode(&change.module),
-                label: String::new(),
-                cause: change.cause().name().into(),
-                user: change.user,
-            })
+        let changes = history.changes.into_iter().map(|change| HistoryEntry {
+            index: change.index,
+            time_ms: change.time_ms,
+            module: hex::encode(&change.module),
+            label: String::new(),
+            cause: change.cause().name().into(),
+            user: change.user,
         });
         creation.into_iter().chain(changes).collect()
     }
@@ -159,11 +152,7 @@ fn lost_keys(view: &dyn View, kept: &KeptState, prefix: &[u8], keys_max: usize) 
         }
         if lost.keys.len() < keys_max {
             let shown = Bytes::copy_from_slice(&key[..key.len().min(SHOWN_BYTES_MAX)]);
-            lost.keys.push(construct!(LostKey {
-                key: shown,
-                key_bytes: key.len() as u64,
-                change: name.into()
-            }));
+            lost.keys.push(LostKey { key: shown, key_bytes: key.len() as u64, change: name.into() });
         }
         ControlFlow::Continue(())
     })?;
