@@ -14,12 +14,6 @@ use crate::id::ClusterVersion;
 pub const RECORD_BYTES_MAX: usize = 64 << 10;
 pub const RECORDS_BYTES_MAX: usize = 2 << 20;
 
-/// Decodes a command, unless the cluster's version is too low.
-pub(super) fn read(store: &Store, bytes: &[u8]) -> Result<Option<ApplicationChange>, ChangeError> {
-    let is_known = store.version()? >= ClusterVersion::ENVIRONMENTS;
-    Ok(ApplicationChange::of_command(bytes).filter(|_| is_known))
-}
-
 pub(super) fn change(store: &mut Store, change: ApplicationChange) -> Result<Bytes, ChangeError> {
     check_size(change.encoded_len())?;
     check(&change, store.version()?).or_else(|why| refuse(RefusalCode::Malformed, why))?;

@@ -7,11 +7,12 @@
 use bytes::Bytes;
 use prost::{Enumeration, Message};
 
+use super::command::Command;
 use super::placement::{Load, spread_voters};
 use super::record::{MachineRecord, RefusalCode, ReplicaGone, ReplicaRecord};
 use super::store::{ChangeError, Store, refuse};
 use super::{check_replicas, keys, machines};
-use crate::id::{ClusterVersion, GroupId};
+use crate::id::GroupId;
 
 /// The zone of a node, and whether it is lost.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -209,32 +210,10 @@ pub(crate) enum BalanceChange {
     Prefer(ZonePreference),
 }
 
-#[derive(Clone, PartialEq, Eq, Message)]
-struct BalanceCommand {
-    #[prost(oneof = "BalanceChange", tags = "120, 121, 122, 123, 124, 125, 126, 127, 128")]
-    change: Option<BalanceChange>,
-}
-
 impl BalanceChange {
     /// The bytes of the command that makes this change.
     pub fn command(self) -> Bytes {
-        BalanceCommand { change: Some(self) }.encode_to_vec().into()
-    }
-
-    /// Decodes a command. `None` if the bytes are something else.
-    pub(super) fn of_command(bytes: &[u8]) -> Option<BalanceChange> {
-        BalanceCommand::decode(bytes).ok()?.change
-    }
-
-    /// Decodes a command, unless the cluster's version is too low.
-    pub(super) fn read(store: &Store, bytes: &[u8]) -> Result<Option<BalanceChange>, ChangeError> {
-        let change = BalanceChange::of_command(bytes);
-        let needed = match change {
-            Some(BalanceChange::Departed(_)) => ClusterVersion::SAFE_MOVES,
-            Some(BalanceChange::Prefer(_)) => ClusterVersion::PREFERRED_ZONES,
-            _ => ClusterVersion::BALANCING,
-        };
-        Ok(if store.version()? >= needed { change } else { None })
+        Command { balance: Some(self), ..Command::default() }.to_bytes()
     }
 
     pub(super) fn apply(self, store: &mut Store) -> Result<Bytes, ChangeError> {

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::access::row;
+use super::command::Command;
 use super::keys;
 use super::record::RefusalCode;
 use super::store::{ChangeError, Store, refuse};
 use crate::access::v1::UserBan;
 use crate::access::{RECORDS_MAX, Settings};
-use crate::id::ClusterVersion;
 
 /// A change of the bans, whose values the proposing node has checked. From [`ClusterVersion::ERASURE`] on.
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -21,28 +21,15 @@ pub(crate) enum BanChange {
     Lift(String),
 }
 
-/// Further fields of the catalog's command.
-#[derive(Clone, PartialEq, Message)]
-struct BanCommand {
-    #[prost(oneof = "BanChange", tags = "170, 171")]
-    change: Option<BanChange>,
-}
-
 impl BanChange {
     /// The bytes of the command that makes this change.
     pub fn command(self) -> Bytes {
-        BanCommand { change: Some(self) }.encode_to_vec().into()
+        Command { ban: Some(self), ..Command::default() }.to_bytes()
     }
 
     /// Decodes a command. `None` if the bytes are something else.
     pub fn of_command(bytes: &[u8]) -> Option<BanChange> {
-        BanCommand::decode(bytes).ok()?.change
-    }
-
-    /// Decodes a command, unless the cluster's version is too low.
-    pub(super) fn read(store: &Store, bytes: &[u8]) -> Result<Option<BanChange>, ChangeError> {
-        let is_known = store.version()? >= ClusterVersion::ERASURE;
-        Ok(BanChange::of_command(bytes).filter(|_| is_known))
+        Command::decode(bytes).ok()?.ban
     }
 
     pub(super) fn apply(self, store: &mut Store) -> Result<Bytes, ChangeError> {

@@ -22,15 +22,6 @@ const BINDINGS_MAX: usize = 1_000;
 const TOTAL_BYTES_MAX: usize = 2 << 20;
 const MACHINE_FUNCTIONS_MAX: usize = 1_000;
 
-/// Decodes a command, unless the cluster's version is too low.
-pub(super) fn read(store: &Store, bytes: &[u8]) -> Result<Option<BindingAction>, ChangeError> {
-    let version = store.version()?;
-    Ok(BindingAction::of_command(bytes).filter(|action| match action {
-        BindingAction::Assign(_) => version >= ClusterVersion::SAFE_DEFAULTS,
-        _ => version >= ClusterVersion::BINDINGS,
-    }))
-}
-
 pub(super) fn change(
     store: &mut Store,
     context: Context,

@@ -7,18 +7,16 @@ use bytes::Bytes;
 use prost::Message;
 use reqwest::Url;
 
+use super::command::Command;
 use super::keys;
 use super::record::RefusalCode;
 use super::store::{ChangeError, Store, refuse};
 use crate::access::v1::{DestinationOptions, Masking, OauthClient};
-use crate::id::ClusterVersion;
 use crate::machine::environment;
 use crate::machine::outbox::{DestinationBounds, RequestRules};
 
 /// The most destinations of a cluster.
 pub const DESTINATIONS_MAX: usize = 1_000;
-/// The longest attempt that a cluster before version 11 allows.
-const FORMER_TIMEOUT_MS_MAX: u64 = 300_000;
 
 /// An address to which machines may post webhooks. The node that proposes it has checked its values.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -64,22 +62,6 @@ pub struct Header {
 }
 
 impl Destination {
-    /// The first cluster version that can have it, and its description for an error.
-    pub(crate) fn needed_version(&self) -> (ClusterVersion, &'static str) {
-        if self.masking.is_some()
-            || self.options().needs_version_11()
-            || self.timeout_ms > FORMER_TIMEOUT_MS_MAX
-        {
-            let features = "`idempotency_keys`, `encoded_slashes`, `mask`, `oauth`, the header `range` and \
-                timeouts over 5m";
-            return (ClusterVersion::SINGLE_ATTEMPTS, features);
-        }
-        match self.rules.is_some() || self.secrets.is_empty() || !self.salt.is_empty() {
-            true => (ClusterVersion::REQUESTS, "destinations that allow requests or have no secret"),
-            false => (ClusterVersion::MESSAGES, "destinations"),
-        }
-    }
-
     pub(crate) fn options(&self) -> DestinationOptions {
         DestinationOptions {
             rules: self.rules.clone(),
@@ -143,27 +125,10 @@ pub(crate) enum DestinationChange {
     Remove(String),
 }
 
-#[derive(Clone, PartialEq, Eq, Message)]
-struct DestinationCommand {
-    #[prost(oneof = "DestinationChange", tags = "101, 102")]
-    change: Option<DestinationChange>,
-}
-
 impl DestinationChange {
     /// The bytes of the command that makes this change.
     pub fn command(self) -> Bytes {
-        DestinationCommand { change: Some(self) }.encode_to_vec().into()
-    }
-
-    /// Decodes a command. `None` if the bytes are something else.
-    pub(super) fn of_command(bytes: &[u8]) -> Option<DestinationChange> {
-        DestinationCommand::decode(bytes).ok()?.change
-    }
-
-    /// Decodes a command, unless the cluster's version is too low.
-    pub(super) fn read(store: &Store, bytes: &[u8]) -> Result<Option<DestinationChange>, ChangeError> {
-        let change = DestinationChange::of_command(bytes);
-        Ok(if store.version()? >= ClusterVersion::MESSAGES { change } else { None })
+        Command { destination: Some(self), ..Command::default() }.to_bytes()
     }
 
     pub(super) fn apply(self, store: &mut Store) -> Result<Bytes, ChangeError> {

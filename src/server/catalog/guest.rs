@@ -3,19 +3,16 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::bans::BanChange;
-use super::record::{Change, Command, ModuleRecord, RefusalCode};
+use super::command::Command;
+use super::record::{Change, ModuleRecord, RefusalCode};
 use super::store::{ChangeError, Store, refuse};
-use super::tags::{self, CommandKind};
-use super::{
-    BalanceChange, DestinationChange, IssuerChange, JournalChange, Mirror, RemoveModule, access,
-    applications, bindings, keys, machines, modules, nodes, succession,
-};
+use super::{RemoveModule, access, applications, bindings, keys, machines, modules, nodes, succession};
 use crate::error::Fault;
 use crate::id::{ClusterVersion, Digest, GroupId};
 use crate::machine::call::{CallError, CallState};
 use crate::machine::guest::{Components, Ending, Guest, Input, Instance, QueryView, Unready};
 use crate::machine::outcome::{Context, Refusal};
+use crate::messages::backup::ChangeFenceRequest;
 
 /// The state machine of the catalog.
 pub struct CatalogGuest;
@@ -71,37 +68,26 @@ impl Instance for CatalogInstance {
 fn execute(call_state: &mut CallState, context: Context, bytes: &Bytes) -> Result<Bytes, ChangeError> {
     let store = &mut Store { call_state };
     store.migrate_index()?;
-    for kind in tags::kinds_of(bytes) {
-        // `None` if the fields are malformed, or the cluster's version is too low for them.
-        let result = match kind {
-            CommandKind::Change => {
-                let command = Command::decode(bytes.clone()).ok().and_then(|command| command.change);
-                command.map(|it| change(store, context, it))
-            }
-            CommandKind::RemoveModule => {
-                RemoveModule::read(store, bytes)?.map(|it| it.apply(store, context.index))
-            }
-            CommandKind::Destination => DestinationChange::read(store, bytes)?.map(|it| it.apply(store)),
-            CommandKind::Ban => BanChange::read(store, bytes)?.map(|it| it.apply(store)),
-            CommandKind::Balance => BalanceChange::read(store, bytes)?.map(|it| it.apply(store)),
-            CommandKind::Binding => {
-                bindings::read(store, bytes)?.map(|it| bindings::change(store, context, it))
-            }
-            CommandKind::Issuer => IssuerChange::read(store, bytes)?.map(|it| it.apply(store)),
-            CommandKind::Mirror => Mirror::read(store, bytes)?.map(|it| it.apply(store)),
-            CommandKind::NewGrants => JournalChange::read(store, bytes)?.map(|it| it.apply(store)),
-            CommandKind::Succession => {
-                succession::read(store, bytes)?.map(|it| succession::change(store, it))
-            }
-            CommandKind::Application => {
-                applications::read(store, bytes)?.map(|it| applications::change(store, it))
-            }
-        };
-        if let Some(result) = result {
-            return result;
-        }
+
+    let unknown = || refuse(RefusalCode::Malformed, "not a command of the catalog");
+    let Ok(command) = Command::decode(bytes.clone()) else { return unknown() };
+    if store.version()? < command.first_version() {
+        return unknown();
     }
-    refuse(RefusalCode::Malformed, "not a command of the catalog")
+
+    match command {
+        Command { change: Some(it), .. } => change(store, context, it),
+        Command { destination: Some(it), .. } => it.apply(store),
+        Command { ban: Some(it), .. } => it.apply(store),
+        Command { balance: Some(it), .. } => it.apply(store),
+        Command { binding: Some(it), .. } => bindings::change(store, context, it),
+        Command { issuer: Some(it), .. } => it.apply(store),
+        Command { application: Some(it), .. } => applications::change(store, it),
+        Command { mirror: Some(it), .. } => it.apply(store),
+        Command { fence: Some(ChangeFenceRequest { change: Some(it) }), .. } => succession::change(store, it),
+        Command { journal: Some(it), .. } => it.apply(store),
+        other => RemoveModule::of(other).map_or_else(unknown, |it| it.apply(store, context.index)),
+    }
 }
 
 fn change(store: &mut Store, context: Context, change: Change) -> Result<Bytes, ChangeError> {

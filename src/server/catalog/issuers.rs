@@ -7,6 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::access::row;
+use super::command::Command;
 use super::keys;
 use super::record::RefusalCode;
 use super::store::{ChangeError, Store, refuse};
@@ -55,31 +56,15 @@ pub(crate) struct KeyChange {
     pub keys: Vec<PublicKey>,
 }
 
-#[derive(Clone, PartialEq, Message)]
-struct IssuerCommand {
-    #[prost(oneof = "IssuerChange", tags = "140, 141, 142, 143, 144, 145, 149")]
-    change: Option<IssuerChange>,
-}
-
 impl IssuerChange {
     /// The bytes of the command that makes this change.
     pub fn command(self) -> Bytes {
-        IssuerCommand { change: Some(self) }.encode_to_vec().into()
+        Command { issuer: Some(self), ..Command::default() }.to_bytes()
     }
 
     /// Decodes a command. `None` if the bytes are something else.
     pub fn of_command(bytes: &[u8]) -> Option<IssuerChange> {
-        IssuerCommand::decode(bytes).ok()?.change
-    }
-
-    /// Decodes a command, unless the cluster's version is too low.
-    pub(super) fn read(store: &Store, bytes: &[u8]) -> Result<Option<IssuerChange>, ChangeError> {
-        let version = store.version()?;
-        Ok(IssuerChange::of_command(bytes).filter(|change| match change {
-            IssuerChange::SetAnonymousIn(_) => version >= ClusterVersion::ENVIRONMENTS,
-            IssuerChange::SetRemoved(_) => version >= ClusterVersion::TOKEN_RULES,
-            _ => version >= ClusterVersion::END_USERS,
-        }))
+        Command::decode(bytes).ok()?.issuer
     }
 
     pub(super) fn apply(self, store: &mut Store) -> Result<Bytes, ChangeError> {

@@ -9,13 +9,13 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::access::row;
+use super::command::Command;
 use super::record::RefusalCode;
 use super::store::{ChangeError, Store, refuse};
 use super::{BanChange, Destination, IssuerChange, JournalChange, keys};
 use crate::access::{
     ApplicationChange, ApplicationRecord, BindingAction, ROOT, RoleRecord, Settings, UserRecord,
 };
-use crate::id::ClusterVersion;
 use crate::machine::view::Direction;
 
 /// The first bytes of the keys of all rows that are replaced.
@@ -61,28 +61,10 @@ pub(crate) struct Mirror {
     pub cluster: u64,
 }
 
-#[derive(Clone, PartialEq, Message)]
-#[prost(skip_debug)]
-struct MirrorCommand {
-    #[prost(message, optional, tag = "190")]
-    mirror: Option<Mirror>,
-}
-
 impl Mirror {
     /// The bytes of the command that makes this change.
     pub fn command(self) -> Bytes {
-        MirrorCommand { mirror: Some(self) }.encode_to_vec().into()
-    }
-
-    /// Decodes a command. `None` if the bytes are something else.
-    pub(super) fn of_command(bytes: &[u8]) -> Option<Mirror> {
-        MirrorCommand::decode(bytes).ok()?.mirror
-    }
-
-    /// Decodes a command, unless the cluster's version is too low.
-    pub(super) fn read(store: &Store, bytes: &[u8]) -> Result<Option<Mirror>, ChangeError> {
-        let is_known = store.version()? >= ClusterVersion::STANDBYS;
-        Ok(Mirror::of_command(bytes).filter(|_| is_known))
+        Command { mirror: Some(self), ..Command::default() }.to_bytes()
     }
 
     pub(super) fn apply(self, store: &mut Store) -> Result<Bytes, ChangeError> {

@@ -7,7 +7,7 @@
 //!
 //! # Layout
 //! - [`record`](self): the records, and the commands that change them; `keys`: the keys of the records
-//! - `tags`: the protobuf tags of all commands
+//! - `command`: the message that has all kinds of changes
 //! - `guest`: executes the commands; `nodes`, `machines`, `modules`, `access`, `issuers`, `destinations`,
 //!   `applications`, `bindings`, `balance`, `bans`: the changes to each
 //! - `placement`: chooses nodes for replicas; `mirror`: gives a standby the rules of a backup
@@ -22,6 +22,7 @@ mod balance;
 mod bans;
 mod bindings;
 mod cache;
+mod command;
 mod copies;
 mod destinations;
 mod guest;
@@ -36,7 +37,6 @@ mod placement;
 mod record;
 mod store;
 mod succession;
-mod tags;
 #[cfg(test)]
 mod tests;
 mod wanted;

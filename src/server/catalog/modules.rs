@@ -6,23 +6,17 @@
 use bytes::Bytes;
 use prost::{Enumeration, Message};
 
+use super::command::Command;
 use super::keys;
 use super::store::{ChangeError, Store};
 use crate::id::{ClusterVersion, Digest, Index};
 
 /// Takes a step in the removal of modules, except for those that a machine runs. Its answer is the digests
 /// of the modules that it has removed, one after the other.
-///
-/// It is encoded as further fields of the catalog's command, because [`Change`](super::Change) is public and
-/// cannot gain a case.
-#[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct RemoveModule {
-    #[prost(bytes = "vec", repeated, tag = "100")]
     digests: Vec<Vec<u8>>,
-    #[prost(enumeration = "RemovalStep", tag = "110")]
-    step: i32,
+    step: RemovalStep,
     /// The index of the command that has set the marks; 0 for any.
-    #[prost(uint64, tag = "111")]
     marked_at: u64,
 }
 
@@ -61,22 +55,25 @@ impl RemoveModule {
         modules: impl IntoIterator<Item = Digest>,
         marked_at: Index,
     ) -> Bytes {
-        let digests = modules.into_iter().map(|module| module.0.to_vec()).collect();
-        RemoveModule { digests, step: step as i32, marked_at: marked_at.0 }.encode_to_vec().into()
+        Command {
+            removed_modules: modules.into_iter().map(|module| module.0.to_vec()).collect(),
+            removal_step: step as i32,
+            removal_marked_at: marked_at.0,
+            ..Command::default()
+        }
+        .to_bytes()
     }
 
-    /// Decodes the command. `None` if the bytes are another command, or the cluster's version is too low.
-    pub(super) fn read(store: &Store, bytes: &[u8]) -> Result<Option<RemoveModule>, ChangeError> {
-        match RemoveModule::decode(bytes) {
-            Ok(removal) if !removal.digests.is_empty() && store.version()? >= Self::VERSION => {
-                Ok(RemovalStep::try_from(removal.step).is_ok().then_some(removal))
-            }
-            _ => Ok(None),
-        }
+    /// The removal in a command, if it has a valid one.
+    pub(super) fn of(command: Command) -> Option<RemoveModule> {
+        let step = RemovalStep::try_from(command.removal_step).ok()?;
+        let removal =
+            RemoveModule { digests: command.removed_modules, step, marked_at: command.removal_marked_at };
+        (!removal.digests.is_empty()).then_some(removal)
     }
 
     pub(super) fn apply(&self, store: &mut Store, index: u64) -> Result<Bytes, ChangeError> {
-        let step = self.step();
+        let step = self.step;
         let machines = if step == RemovalStep::Unmark { Vec::new() } else { store.machines()? };
         let mut removed = Vec::new();
         for digest in &self.digests {

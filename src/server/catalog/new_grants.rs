@@ -11,6 +11,7 @@ use bytes::Bytes;
 use prost::{Message, Oneof};
 
 use super::access::row;
+use super::command::Command;
 use super::store::{ChangeError, Store};
 use super::{issuers, keys};
 use crate::access::{RoleGrant, RoleRecord, Settings};
@@ -63,27 +64,15 @@ pub(crate) enum JournalChange {
     Restore(GrantJournal),
 }
 
-#[derive(Clone, PartialEq, Message)]
-struct JournalCommand {
-    #[prost(oneof = "JournalChange", tags = "210, 211")]
-    change: Option<JournalChange>,
-}
-
 impl JournalChange {
     /// The bytes of the command that makes this change.
     pub fn command(self) -> Bytes {
-        JournalCommand { change: Some(self) }.encode_to_vec().into()
+        Command { journal: Some(self), ..Command::default() }.to_bytes()
     }
 
     /// Decodes a command. `None` if the bytes are something else.
     pub fn of_command(bytes: &[u8]) -> Option<JournalChange> {
-        JournalCommand::decode(bytes).ok()?.change
-    }
-
-    /// Decodes a command, unless the cluster's version is too low.
-    pub(super) fn read(store: &Store, bytes: &[u8]) -> Result<Option<JournalChange>, ChangeError> {
-        let is_known = store.version()? >= ClusterVersion::SAFE_DEFAULTS;
-        Ok(JournalChange::of_command(bytes).filter(|_| is_known))
+        Command::decode(bytes).ok()?.journal
     }
 
     pub(super) fn apply(self, store: &mut Store) -> Result<Bytes, ChangeError> {

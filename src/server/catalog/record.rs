@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use prost::Message;
 
+use super::command::Command;
 use crate::access;
 use crate::error::{Fault, REPAIR};
 use crate::id::{Digest, GroupId, NodeId, ReplicaId};
@@ -211,17 +212,9 @@ pub(super) fn digest_of(bytes: &[u8]) -> Result<Digest, Fault> {
     bytes.try_into().map(Digest).map_err(damaged)
 }
 
-/// A command of the catalog.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct Command {
-    /// The change that it makes.
-    #[prost(oneof = "Change", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
-    pub change: Option<Change>,
-}
-
 /// A change to the catalog.
 #[derive(Clone, PartialEq, Eq, prost::Oneof)]
-#[allow(clippy::large_enum_variant, reason = "changes are rare, and a box would break programs")]
+#[allow(clippy::large_enum_variant, reason = "changes are rare")]
 pub enum Change {
     /// Registers a module that a majority of the nodes has stored. Does nothing if the digest is known.
     #[prost(message, tag = "1")]
@@ -306,7 +299,7 @@ pub struct ReplicaGone {
 impl Change {
     /// The bytes of the command that makes this change.
     pub fn command(self) -> Bytes {
-        Command { change: Some(self) }.encode_to_vec().into()
+        Command { change: Some(self), ..Command::default() }.to_bytes()
     }
 }
 

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use prost::Message;
 
+use super::command::Command;
 use super::keys;
 use super::store::{ChangeError, Store};
-use crate::id::ClusterVersion;
 use crate::messages::backup::{ChangeFenceRequest, Fence};
 use crate::messages::backup_steps::FenceChange;
 
@@ -22,33 +22,11 @@ pub(crate) struct Succession {
     pub lifted: Option<Fence>,
 }
 
-/// A further field of the catalog's command. From [`ClusterVersion::FENCES`] on.
-#[derive(Clone, PartialEq, Message)]
-struct SuccessionCommand {
-    #[prost(message, optional, tag = "200")]
-    request: Option<ChangeFenceRequest>,
-}
-
 impl Succession {
     /// The bytes of the command that makes a change.
     pub fn command(change: FenceChange) -> Bytes {
-        SuccessionCommand { request: Some(ChangeFenceRequest { change: Some(change) }) }
-            .encode_to_vec()
-            .into()
+        Command { fence: Some(ChangeFenceRequest { change: Some(change) }), ..Command::default() }.to_bytes()
     }
-}
-
-/// Decodes a command. `None` if the bytes are something else.
-pub(super) fn of_command(bytes: &[u8]) -> Option<ChangeFenceRequest> {
-    SuccessionCommand::decode(bytes).ok()?.request
-}
-
-/// Decodes a command, unless the cluster's version is too low.
-pub(super) fn read(store: &Store, bytes: &[u8]) -> Result<Option<FenceChange>, ChangeError> {
-    if store.version()? < ClusterVersion::FENCES {
-        return Ok(None);
-    }
-    Ok(of_command(bytes).and_then(|request| request.change))
 }
 
 pub(super) fn change(store: &mut Store, change: FenceChange) -> Result<Bytes, ChangeError> {
