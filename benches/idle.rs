@@ -7,9 +7,9 @@
 use std::collections::VecDeque;
 
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
+use statehouse::entry::{GroupLog, Membership};
 use statehouse::id::{GroupId, Index, LogTime, NodeId, ReplicaId};
 use statehouse::raft::{GroupStart, Input, MultiRaft, MultiRaftConfig, Output, PeerOut};
-use statehouse::storage::entry::{GroupLog, Membership};
 use statehouse::time::Now;
 
 const NODES: u64 = 3;

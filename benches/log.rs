@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, SamplingMode, Throughput, criterion_group, criterion_main};
+use statehouse::entry::{Entry, EntryKind, LogWrite};
 use statehouse::id::{GroupId, Index, Term};
-use statehouse::storage::entry::{Entry, EntryKind, LogWrite};
 use statehouse::storage::log::{LogDb, LogThread};
 
 const ENTRY_BYTES: usize = 300;

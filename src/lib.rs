@@ -84,7 +84,7 @@ pub use {
 #[doc(hidden)]
 pub use {
     statehouse_internal_consensus::raft,
-    statehouse_internal_core::{channel, memory},
+    statehouse_internal_core::{channel, entry, memory},
     statehouse_internal_disk::storage,
     statehouse_internal_runtime::{interface, json, tables, trial, wasm},
     statehouse_internal_server::{api, backup, bbolt, catalog, config, fd_limit, net, service, watch},

@@ -22,12 +22,12 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use harness::random::Random;
+use statehouse::entry::{Entry, EntryKind, GroupLog, HardState, LogWrite, Membership};
 use statehouse::error::{Error, Fault};
 use statehouse::id::{Digest, GroupId, Index, Term};
 use statehouse::machine::batch::AppliedState;
 use statehouse::machine::view::{Direction, Span, Table};
 use statehouse::storage::directory::{Directory, Identity};
-use statehouse::storage::entry::{Entry, EntryKind, GroupLog, HardState, LogWrite, Membership};
 use statehouse::storage::log::{LogDb, LogDbOptions, LogQueue, LogThread};
 use statehouse::storage::modules::{Artefact, Modules};
 use statehouse::storage::snapshot::{Header, Kind, SnapshotReader, Snapshots};

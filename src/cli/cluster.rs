@@ -101,7 +101,7 @@ impl ClusterCommand {
 
 async fn finalize(global: &Global, asks: bool) -> anyhow::Result<()> {
     let client = global.client()?;
-    if asks && client.cluster_upgrade().await?.is_some_and(|it| it.version < it.next_version) {
+    if asks && client.cluster_upgrade().await.map(|it| it.version < it.next_version)? {
         let question = "Finalize the upgrade? No node can go back to its former release afterwards.";
         anyhow::ensure!(confirm(question)?, "the cluster's version is still held");
     }

@@ -166,7 +166,7 @@ impl DestinationCommand {
         let client = global.client()?;
         match self {
             DestinationCommand::Set(command) => command.run(global, client).await,
-            DestinationCommand::List => list(global, &client.destinations_with_options().await?),
+            DestinationCommand::List => list(global, &client.destinations().await?),
             DestinationCommand::Remove { name } => {
                 print(global, &client.remove_destination(&name).await?, None)
             }

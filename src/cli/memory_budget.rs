@@ -3,8 +3,8 @@
 use std::ptr::null_mut;
 use std::sync::Arc;
 
+use crate::config::ConfigFile;
 use indicatif::HumanBytes;
-use statehouse_internal_server::config::LaterSettings;
 
 use super::settings;
 use crate::config::Limits;
@@ -38,7 +38,7 @@ pub fn parse(text: &str) -> Result<u64, String> {
 }
 
 /// Sets the budget, and the limits that follow it. The allocator takes part until the result is dropped.
-pub fn apply(settings: &LaterSettings, limits: &mut Limits) -> Arc<Allocator> {
+pub fn apply(settings: &mut ConfigFile) -> Arc<Allocator> {
     if let Some(wanted_bytes) = settings.memory_bytes {
         let budget_bytes = memory::set_memory_budget(wanted_bytes);
         if budget_bytes < wanted_bytes {
@@ -46,7 +46,7 @@ pub fn apply(settings: &LaterSettings, limits: &mut Limits) -> Arc<Allocator> {
         }
     }
     if !settings.has_watch_queue_limit {
-        limits.watch_queue_bytes_max = Share::WatchQueues.planned_bytes() as u64;
+        settings.limits.watch_queue_bytes_max = Share::WatchQueues.planned_bytes() as u64;
     }
     let allocator = Arc::new(Allocator);
     memory::register(&allocator);

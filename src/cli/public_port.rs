@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use crate::config::ConfigFile;
 use clap::Args;
-use statehouse_internal_server::config::LaterSettings;
 
 use super::{Usage, client_urls};
 use crate::address::{self, host_and_port};
@@ -28,11 +28,11 @@ pub struct PublicPort {
 
 impl PublicPort {
     /// Binds the port, if the options or the configuration file have one. The options take precedence.
-    pub async fn bind(&self, server: &mut Server, file: LaterSettings) -> anyhow::Result<Option<SocketAddr>> {
+    pub async fn bind(&self, server: &mut Server, file: &ConfigFile) -> anyhow::Result<Option<SocketAddr>> {
         let refuse = |why: &str| Err(Usage(why.into()).into());
         let tls = match (
-            self.public_cert.clone().or(file.public_cert),
-            self.public_key.clone().or(file.public_key),
+            self.public_cert.clone().or(file.tls.public_cert.clone()),
+            self.public_key.clone().or(file.tls.public_key.clone()),
         ) {
             (None, None) => None,
             (certificate @ Some(_), key @ Some(_)) => {
@@ -40,7 +40,7 @@ impl PublicPort {
             }
             _ => return refuse("--public-cert and --public-key need each other: give both"),
         };
-        let Some(public) = self.public.clone().or(file.public) else {
+        let Some(public) = self.public.clone().or(file.public.clone()) else {
             return if tls.is_some() {
                 refuse("--public-cert needs an address: add --public")
             } else {

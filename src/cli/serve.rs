@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
-use statehouse_internal_server::config::{LaterSettings, VERSION_HOLD, VERSION_HOLD_MS_MAX};
+use statehouse_internal_server::config::{VERSION_HOLD, VERSION_HOLD_MS_MAX};
 
 use super::audit::{self, NodeAudit};
 use super::backups::backup::NodeBackups;
@@ -173,11 +173,11 @@ impl Serve {
             return Ok(ExitCode::SUCCESS);
         }
         signals::ignore_hangups()?;
-        let (mut file, later) = self.merged()?;
+        let mut file = self.merged()?;
         let name = file.name.as_deref().unwrap_or(lifecycle::NODE_NAME);
         let collector = file.otlp.as_deref().map(|address| Collector { address, node: name });
         let _export = telemetry::start(global, "info", collector)?;
-        let _allocator = memory_budget::apply(&later, &mut file.limits);
+        let _allocator = memory_budget::apply(&mut file);
         let data_dir = file.data_dir.clone().ok_or_else(|| {
             Usage("no data directory: give --data-dir, or `data_dir` in the file of --config".into())
         })?;
@@ -186,21 +186,20 @@ impl Serve {
         client_urls::check(&listen)?;
         let access = ClientAccess {
             http_origins: file.http_origins.clone(),
-            hosts: later.hosts.clone(),
-            insecure: later.insecure == Some(true),
+            hosts: file.hosts.clone(),
+            insecure: file.insecure == Some(true),
         };
         let (node, protection) = self.prepare(&file, &mut listen, &data_dir, &access, global).await?;
         let audit = audit::of_node(&file.audit)?;
-        let backups =
-            self.backups.schedule(&file.backup, &later)?.map(|(to, schedule)| (Arc::new(to), schedule));
+        let backups = self.backups.schedule(&file.backup)?.map(|(to, schedule)| (Arc::new(to), schedule));
         let archive = backups.clone().and_then(|(to, schedule)| schedule.archives_cluster().then_some(to));
         let mut server = access.apply(Server::bind(&listen).await?, &file.etcd_origins)?;
-        server = server.with_trusted_proxies(&later.trusted_proxies)?;
+        server = server.with_trusted_proxies(&file.trusted_proxies)?;
         if let Some(files) = &protection.optional_tls {
             server = server.with_optional_tls(files)?;
         }
-        let hold = self.hold_version.or(later.hold_version_ms).map_or(VERSION_HOLD, Duration::from_millis);
-        let public = self.public_port.bind(&mut server, later).await?;
+        let hold = self.hold_version.or(file.hold_version_ms).map_or(VERSION_HOLD, Duration::from_millis);
+        let public = self.public_port.bind(&mut server, &file).await?;
         if let Some(audit) = audit {
             server = server.with_audit_log(&audit)?;
         }
@@ -332,8 +331,8 @@ impl Serve {
     }
 
     /// Merges the configuration file with the flags, which take precedence.
-    fn merged(&self) -> anyhow::Result<(ConfigFile, LaterSettings)> {
-        let (file, later) = match &self.config {
+    fn merged(&self) -> anyhow::Result<ConfigFile> {
+        let file = match &self.config {
             Some(path) => read(path)?,
             None => Default::default(),
         };
@@ -360,27 +359,24 @@ impl Serve {
             otlp: self.otlp.clone().or(file.otlp),
             tls: self.tls.merged(file.tls),
             audit: self.audit.merged(file.audit),
+            trusted_proxies: list(&self.trusted_proxies, file.trusted_proxies),
+            memory_bytes: self.memory.or(file.memory_bytes),
+            hosts: list(&self.access.hosts, file.hosts),
+            insecure: if self.access.insecure { Some(true) } else { file.insecure },
             ..file
         };
-        let later = LaterSettings {
-            trusted_proxies: list(&self.trusted_proxies, later.trusted_proxies),
-            memory_bytes: self.memory.or(later.memory_bytes),
-            hosts: list(&self.access.hosts, later.hosts),
-            insecure: if self.access.insecure { Some(true) } else { later.insecure },
-            ..later
-        };
-        Ok((file, later))
+        Ok(file)
     }
 }
 
-fn read(path: &Path) -> anyhow::Result<(ConfigFile, LaterSettings)> {
+fn read(path: &Path) -> anyhow::Result<ConfigFile> {
     let text = text::file(path)?;
     if text.lines().any(|line| line.starts_with("-----BEGIN ")) {
         // The parser would quote parts of a private key.
         let why = "has the contents of a PEM file: a configuration file names such files by their paths";
         return Err(Usage(format!("{} {why}", path.display())).into());
     }
-    ConfigFile::parse_all(&text)
+    ConfigFile::parse(&text)
         .map_err(|errors| Usage(format!("{} has mistakes:\n{errors}", path.display())).into())
 }
 
@@ -447,10 +443,10 @@ mod tests {
             http: Some("g:3".into()),
             ..Serve::default()
         };
-        let (merged, later) = flags.merged().unwrap();
+        let merged = flags.merged().unwrap();
         assert_eq!(merged.data_dir, Some("f".into()));
         assert_eq!(merged.name.as_deref(), Some("flag"));
-        assert_eq!(later.insecure, Some(true));
+        assert_eq!(merged.insecure, Some(true));
         let listen = listen(&merged);
         assert_eq!((listen.client.as_str(), listen.http.as_deref()), ("f:1", Some("g:3")));
         assert_eq!(listen.peer.as_deref(), Some(config::PEER_ADDRESS));

@@ -82,21 +82,6 @@ pub fn input_limit(text: &str) -> Result<Assignment, String> {
     }
 }
 
-/// Checks that a node has taken all settings of a change: one of an earlier release drops those that it does
-/// not know.
-pub fn check_taken(change: &Settings, machine: &Settings) -> anyhow::Result<()> {
-    let is_dropped = |setting: &Setting| {
-        setting.settled(*change).is_some_and(|value| value != 0) && setting.settled(*machine).is_none()
-    };
-    match Setting::all().find(is_dropped) {
-        None => Ok(()),
-        Some(Setting { name, .. }) => Err(anyhow::anyhow!(
-            "`{name}` was not set, because the node runs a release without this setting: upgrade all nodes, \
-             then use `statehouse machine set`"
-        )),
-    }
-}
-
 /// Combines assignments. If several name the same setting, the last one counts.
 pub fn settings(assignments: &[Assignment]) -> Settings {
     let mut settings = Settings::default();
@@ -209,16 +194,6 @@ mod tests {
             let message = assignment(text).unwrap_err();
             assert!(message.contains(words), "{text}: {message}");
         }
-    }
-
-    #[test]
-    fn a_setting_that_a_node_has_dropped_is_an_error() {
-        let change = |text| settings(&[assignment(text).unwrap()]);
-        let raised = change("input_fuel=5000000000");
-        assert!(check_taken(&raised, &raised).is_ok());
-        assert!(check_taken(&change("input_fuel=default"), &Settings::default()).is_ok());
-        let error = check_taken(&raised, &Settings::default()).unwrap_err().to_string();
-        assert!(error.contains("`input_fuel` was not set"), "{error}");
     }
 
     #[test]

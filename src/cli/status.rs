@@ -28,13 +28,13 @@ impl Status {
     pub async fn run(self, global: &Global) -> anyhow::Result<()> {
         let client = global.client()?;
         let status = client.status().await?;
+        status.cluster_version.check_served().map_err(anyhow::Error::msg)?;
         let is_listed = global.json || status.machines <= LISTED_MAX;
         let machines = if is_listed { client.machines().await? } else { Vec::new() };
         let nodes = client.survey().await?;
-        let balances = status.cluster_version >= ClusterVersion::BALANCING && nodes.len() > 1;
-        let balance = if balances { Some(client.balance().await?) } else { None };
+        let balance = if nodes.len() > 1 { Some(client.balance().await?) } else { None };
         let is_behind = status.cluster_version < ClusterVersion::NEWEST;
-        let upgrade = if is_behind { client.cluster_upgrade().await? } else { None };
+        let upgrade = if is_behind { Some(client.cluster_upgrade().await?) } else { None };
         let upgrade = upgrade.filter(|upgrade| upgrade.version < upgrade.next_version);
         let standby = if nodes.len() == 1 { client.standby().await? } else { None };
         match global.json {

@@ -43,7 +43,8 @@ impl NodeTls {
     pub fn merged(&self, file: TlsSettings) -> TlsSettings {
         let NodeTls { cert, key, client_ca, peer_ca, peer_names, peer_cert, peer_key } = self.clone();
         TlsSettings {
-            auto: None,
+            public_cert: file.public_cert,
+            public_key: file.public_key,
             cert: cert.or(file.cert),
             key: key.or(file.key),
             client_ca: client_ca.or(file.client_ca),

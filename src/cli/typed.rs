@@ -40,8 +40,8 @@ pub async fn module_interface(
     let request = DescribeMachineRequest { name: machine.into(), module: module.into(), local: false };
     match client.describe(request).await {
         Ok(wit) => wit.as_deref().map(parse).transpose(),
-        // Nodes of earlier releases answer so. If the user lacks the right, the next request reports that.
-        Err(Error::Invalid(_) | Error::Denied(_)) => Ok(None),
+        // The next request reports that the user lacks the right.
+        Err(Error::Denied(_)) => Ok(None),
         Err(why) => Err(why.into()),
     }
 }

@@ -93,13 +93,8 @@ impl ClusterVersion {
     /// From this one on, commands can have an idempotency key.
     #[doc(hidden)]
     pub const IDEMPOTENCY_KEYS: ClusterVersion = ClusterVersion(8);
-    /// From this one on, a component can have several memories, as one that is composed of others does.
-    #[doc(hidden)]
-    pub const COMPOSITION: ClusterVersion = ClusterVersion(8);
     /// From this one on, the input after one that the host has undone runs in a fresh instance.
     pub(crate) const FRESH_AFTER_UNDO: ClusterVersion = ClusterVersion(8);
-    /// From this one on, a machine's settings can change the fuel and the writes that an input may take.
-    pub(crate) const INPUT_LIMITS: ClusterVersion = ClusterVersion(8);
     /// From this one on, machines have outboxes, and the catalog has destinations of webhooks.
     #[doc(hidden)]
     pub const MESSAGES: ClusterVersion = ClusterVersion(8);
@@ -140,9 +135,6 @@ impl ClusterVersion {
     /// From this one on, tables have indexes, managers edit rows, and a change of module has conditions.
     #[doc(hidden)]
     pub const TABLES: ClusterVersion = ClusterVersion(9);
-    /// From this one on, the host checks the conditions of managers' writes, and purges removed tables.
-    #[doc(hidden)]
-    pub const EDIT_TERMS: ClusterVersion = ClusterVersion(10);
     /// From this one on, a stranger's old answers make room for new answers, and a stranger pays only for
     /// the growth of a row.
     #[doc(hidden)]
@@ -150,12 +142,6 @@ impl ClusterVersion {
     /// From this one on, end users can be banned and erased.
     #[doc(hidden)]
     pub const ERASURE: ClusterVersion = ClusterVersion(10);
-    /// Nodes without a replica relay live queries.
-    #[doc(hidden)]
-    pub const LIVE_QUERIES: ClusterVersion = ClusterVersion(9);
-    /// Nodes ask each other for the logs and the figures of machines.
-    #[doc(hidden)]
-    pub const CALL_REPORTS: ClusterVersion = ClusterVersion(9);
     /// From this one on, a cluster can have end users, anonymous callers and the right `call`.
     #[doc(hidden)]
     pub const END_USERS: ClusterVersion = ClusterVersion(9);
@@ -181,9 +167,6 @@ impl ClusterVersion {
     /// resumed outbox gets back the lost timers of indexes and migrations.
     #[doc(hidden)]
     pub const TESTED_WRITES: ClusterVersion = ClusterVersion(10);
-    /// From this one on, the host builds the indexes of a machine's next module before it runs.
-    #[doc(hidden)]
-    pub const INDEX_BUILDS: ClusterVersion = ClusterVersion(10);
     /// From this one on, nodes check each other's copies before they give up their own.
     #[doc(hidden)]
     pub const CHECKED_COPIES: ClusterVersion = ClusterVersion(11);
@@ -196,19 +179,9 @@ impl ClusterVersion {
     /// From this one on, no instance serves two strangers, and a query can have an access function.
     #[doc(hidden)]
     pub const SEPARATION: ClusterVersion = ClusterVersion(11);
-    /// From this one on, a stored machine can use WasmGC and exceptions, and can end a call by exiting.
-    #[doc(hidden)]
-    pub const PROGRAMS: ClusterVersion = ClusterVersion(11);
-    /// From this one on, a request can be sent at most once, and keeps its last response. A destination can
-    /// declare its secrets, and fetch tokens.
-    #[doc(hidden)]
-    pub const SINGLE_ATTEMPTS: ClusterVersion = ClusterVersion(11);
     /// From this one on, an application can have routes, and a hook can describe its scheme.
     #[doc(hidden)]
     pub const ROUTES: ClusterVersion = ClusterVersion(11);
-    /// From this one on, backups can be encrypted. Earlier releases could not restore those.
-    #[doc(hidden)]
-    pub const ENCRYPTED_BACKUPS: ClusterVersion = ClusterVersion(11);
     /// From this one on, a machine or the cluster can prefer zones for its leaders.
     #[doc(hidden)]
     pub const PREFERRED_ZONES: ClusterVersion = ClusterVersion(11);
@@ -227,6 +200,10 @@ impl ClusterVersion {
     /// From this one on, a stored machine can have the host seal its cursors.
     #[doc(hidden)]
     pub const SEALED_CURSORS: ClusterVersion = ClusterVersion(12);
+    /// The oldest one at which a cluster runs: that of the previous release. Older data rises to it at the
+    /// start, so only the rules for stored batches and records compare a version with an earlier one.
+    #[doc(hidden)]
+    pub const OLDEST: ClusterVersion = ClusterVersion(11);
     /// The newest one that this build supports.
     pub const NEWEST: ClusterVersion = ClusterVersion(12);
 
@@ -242,6 +219,19 @@ impl ClusterVersion {
             "{features} need the cluster version {self}, and this cluster has {present}: {}",
             ClusterVersion::REMEDY
         )
+    }
+
+    /// Fails if a cluster of this version is too old for this program's requests.
+    #[doc(hidden)]
+    pub fn check_served(self) -> Result<(), String> {
+        if self >= ClusterVersion::OLDEST {
+            return Ok(());
+        }
+        Err(format!(
+            "the cluster has version {self}, and this program needs at least {}: use the program of the \
+             nodes' release, or upgrade the cluster as the manual's page on operations describes",
+            ClusterVersion::OLDEST
+        ))
     }
 
     /// The version that another node reports as the newest that it supports. The first release reports none.

@@ -1,7 +1,8 @@
 //! Node settings: their defaults and ranges, and the parser of the configuration file.
 //!
 //! The parser reports all errors of a file at once, each with its line and the expected value. It never
-//! ignores a key. Every number has a range, and its unit in its name.
+//! ignores a key. Every number has a range, and its unit in its name. The file is not read with serde, which
+//! stops at the first error, and cannot take the ranges from the table that also writes the reference.
 
 pub mod path;
 
@@ -238,6 +239,14 @@ pub struct BackupSettings {
     pub to: Option<String>,
     /// `backup.archive_log`
     pub archive_log: Option<bool>,
+    /// `backup.archive_every_ms`
+    pub archive_every_ms: Option<u64>,
+    /// `backup.key_file`
+    pub key_file: Option<PathBuf>,
+    /// `backup.key_command`
+    pub key_command: Option<String>,
+    /// `backup.unencrypted`
+    pub unencrypted: Option<bool>,
     /// The numbers, with defaults for missing keys.
     pub times: BackupTimes,
 }
@@ -283,6 +292,12 @@ pub struct ConfigFile {
     pub first_machine: Option<bool>,
     /// `join`
     pub join: Vec<String>,
+    /// `insecure`
+    pub insecure: Option<bool>,
+    /// `hold_version_ms`
+    pub hold_version_ms: Option<u64>,
+    /// `memory_bytes`
+    pub memory_bytes: Option<u64>,
     /// `listen.client`
     pub client: Option<String>,
     /// `listen.peer`
@@ -291,10 +306,12 @@ pub struct ConfigFile {
     pub http: Option<String>,
     /// `listen.http_origins`
     pub http_origins: Vec<String>,
-    /// No key sets it.
-    pub http_public: Option<bool>,
-    /// No key sets it.
-    pub http_hosts: Vec<String>,
+    /// `listen.hosts`
+    pub hosts: Vec<String>,
+    /// `listen.trusted_proxies`
+    pub trusted_proxies: Vec<String>,
+    /// `listen.public`
+    pub public: Option<String>,
     /// `listen.etcd`
     pub etcd: Option<String>,
     /// `listen.etcd_machine`
@@ -303,8 +320,6 @@ pub struct ConfigFile {
     pub etcd_advertise: Vec<String>,
     /// `listen.etcd_origins`
     pub etcd_origins: Vec<String>,
-    /// No key sets it.
-    pub etcd_hosts: Vec<String>,
     /// `otlp`
     pub otlp: Option<String>,
     /// `listen.advertise`
@@ -317,6 +332,8 @@ pub struct ConfigFile {
     pub backup: BackupSettings,
     /// `[limits]`, with defaults for missing keys.
     pub limits: Limits,
+    /// Whether the file has `limits.watch_queue_bytes_max`, whose default follows the memory.
+    pub has_watch_queue_limit: bool,
     /// `[guests]`, with defaults for missing keys.
     pub guests: Guests,
     /// `[storage]`, with defaults for missing keys.
@@ -326,48 +343,19 @@ pub struct ConfigFile {
 /// The pauses between two rounds of an archiver that can be set.
 pub const ARCHIVE_EVERY_MS: RangeInclusive<u64> = 100..=5_000;
 
-/// The keys that came after release 0.4.0, whose [`ConfigFile`] cannot gain a field.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LaterSettings {
-    /// `backup.archive_every_ms`
-    pub backup_archive_every_ms: Option<u64>,
-    /// `backup.key_file`
-    pub backup_key_file: Option<PathBuf>,
-    /// `backup.key_command`
-    pub backup_key_command: Option<String>,
-    /// `backup.unencrypted`
-    pub backup_unencrypted: Option<bool>,
-    /// `hold_version_ms`
-    pub hold_version_ms: Option<u64>,
-    /// `insecure`
-    pub insecure: Option<bool>,
-    /// `listen.hosts`
-    pub hosts: Vec<String>,
-    /// `memory_bytes`
-    pub memory_bytes: Option<u64>,
-    /// Whether the file has `limits.watch_queue_bytes_max`, whose default follows the memory.
-    pub has_watch_queue_limit: bool,
-    /// `listen.trusted_proxies`
-    pub trusted_proxies: Vec<String>,
-    /// `listen.public`
-    pub public: Option<String>,
-    /// `tls.public_cert`
-    pub public_cert: Option<PathBuf>,
-    /// `tls.public_key`
-    pub public_key: Option<PathBuf>,
-}
-
 /// Paths of PEM files: the table `[tls]` of the configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsSettings {
-    /// No key sets it.
-    pub auto: Option<bool>,
     /// `tls.cert`: the node's certificate.
     pub cert: Option<PathBuf>,
     /// `tls.key`: its private key.
     pub key: Option<PathBuf>,
     /// `tls.client_ca`: the authorities of clients.
     pub client_ca: Option<PathBuf>,
+    /// `tls.public_cert`: the certificate of the public port.
+    pub public_cert: Option<PathBuf>,
+    /// `tls.public_key`: its private key.
+    pub public_key: Option<PathBuf>,
     /// `tls.peer_cert`: the node's certificate for other nodes.
     pub peer_cert: Option<PathBuf>,
     /// `tls.peer_key`: its private key.
@@ -407,13 +395,8 @@ impl ConfigFile {
     /// # Errors
     /// All errors, sorted by line.
     pub fn parse(text: &str) -> Result<ConfigFile, ConfigErrors> {
-        ConfigFile::parse_all(text).map(|(file, _)| file)
-    }
-
-    /// Like [`parse`](ConfigFile::parse), with the keys that have no field here.
-    pub fn parse_all(text: &str) -> Result<(ConfigFile, LaterSettings), ConfigErrors> {
         let (root, syntax) = DeTable::parse_recoverable(text);
-        let mut reader = ConfigReader { text, errors: Vec::new(), later: LaterSettings::default() };
+        let mut reader = ConfigReader { text, errors: Vec::new() };
         for error in &syntax {
             reader.error(error.span().map_or(0, |span| span.start), error.message());
         }
@@ -423,7 +406,7 @@ impl ConfigFile {
         let read = reader.errors.split_off(broken.len());
         reader.errors.extend(read.into_iter().filter(|error| !broken.contains(&error.line)));
         if reader.errors.is_empty() {
-            return Ok((file, reader.later));
+            return Ok(file);
         }
         reader.errors.sort();
         Err(ConfigErrors(reader.errors))
@@ -448,7 +431,6 @@ type Normalize = fn(&str) -> Result<String, String>;
 struct ConfigReader<'t> {
     text: &'t str,
     errors: Vec<ConfigError>,
-    later: LaterSettings,
 }
 
 impl ConfigReader<'_> {
@@ -468,22 +450,21 @@ impl ConfigReader<'_> {
                 "bootstrap" => file.bootstrap = self.truth("bootstrap", value),
                 "first_machine" => file.first_machine = self.truth("first_machine", value),
                 "join" => file.join = self.list("join", value, address::server),
-                "insecure" => self.later.insecure = self.truth("insecure", value),
+                "insecure" => file.insecure = self.truth("insecure", value),
                 "otlp" => file.otlp = self.address("otlp", value),
                 "listen" => self.listen(value, &mut file),
                 "tls" => file.tls = self.tls(value),
                 "audit" => file.audit = self.audit(value),
                 "backup" => file.backup = self.backup(value),
                 "memory_bytes" => {
-                    self.later.memory_bytes = self.number("memory_bytes", BUDGET_BYTES_MIN..=1 << 50, value);
+                    file.memory_bytes = self.number("memory_bytes", BUDGET_BYTES_MIN..=1 << 50, value);
                 }
                 "hold_version_ms" => {
-                    self.later.hold_version_ms =
-                        self.number("hold_version_ms", 0..=VERSION_HOLD_MS_MAX, value);
+                    file.hold_version_ms = self.number("hold_version_ms", 0..=VERSION_HOLD_MS_MAX, value);
                 }
                 "limits" => {
                     file.limits = self.section(value);
-                    self.later.has_watch_queue_limit = value.get_ref().get("watch_queue_bytes_max").is_some();
+                    file.has_watch_queue_limit = value.get_ref().get("watch_queue_bytes_max").is_some();
                 }
                 "guests" => file.guests = self.section(value),
                 "storage" => file.storage = self.section(value),
@@ -501,16 +482,16 @@ impl ConfigReader<'_> {
                 "client" => file.client = self.address("listen.client", value),
                 "peer" => file.peer = self.address("listen.peer", value),
                 "http" => file.http = self.address("listen.http", value),
-                "public" => self.later.public = self.address("listen.public", value),
+                "public" => file.public = self.address("listen.public", value),
                 "etcd" => file.etcd = self.address("listen.etcd", value),
                 "etcd_machine" => file.etcd_machine = self.text("listen.etcd_machine", value),
                 "etcd_advertise" => file.etcd_advertise = self.client_urls("listen.etcd_advertise", value),
                 // The server checks these four.
                 "http_origins" => file.http_origins = self.list("listen.http_origins", value, as_written),
-                "hosts" => self.later.hosts = self.list("listen.hosts", value, as_written),
+                "hosts" => file.hosts = self.list("listen.hosts", value, as_written),
                 "etcd_origins" => file.etcd_origins = self.list("listen.etcd_origins", value, as_written),
                 "trusted_proxies" => {
-                    self.later.trusted_proxies = self.list("listen.trusted_proxies", value, as_written)
+                    file.trusted_proxies = self.list("listen.trusted_proxies", value, as_written)
                 }
                 "advertise" => {
                     file.advertise = self.read("listen.advertise", value, address::advertised);
@@ -532,8 +513,8 @@ impl ConfigReader<'_> {
                 "client_ca" => tls.client_ca = self.path("tls.client_ca", value),
                 "peer_cert" => tls.peer_cert = self.path("tls.peer_cert", value),
                 "peer_key" => tls.peer_key = self.path("tls.peer_key", value),
-                "public_cert" => self.later.public_cert = self.path("tls.public_cert", value),
-                "public_key" => self.later.public_key = self.path("tls.public_key", value),
+                "public_cert" => tls.public_cert = self.path("tls.public_cert", value),
+                "public_key" => tls.public_key = self.path("tls.public_key", value),
                 "peer_ca" => tls.peer_ca = self.path("tls.peer_ca", value),
                 "peer_names" => tls.peer_names = self.list("tls.peer_names", value, peer_name),
                 other => {
@@ -565,12 +546,11 @@ impl ConfigReader<'_> {
                 "to" => backup.to = self.text("backup.to", value),
                 "archive_log" => backup.archive_log = self.truth("backup.archive_log", value),
                 "archive_every_ms" => {
-                    self.later.backup_archive_every_ms =
-                        self.number("backup.archive_every_ms", ARCHIVE_EVERY_MS, value);
+                    backup.archive_every_ms = self.number("backup.archive_every_ms", ARCHIVE_EVERY_MS, value);
                 }
-                "key_file" => self.later.backup_key_file = self.path("backup.key_file", value),
-                "key_command" => self.later.backup_key_command = self.text("backup.key_command", value),
-                "unencrypted" => self.later.backup_unencrypted = self.truth("backup.unencrypted", value),
+                "key_file" => backup.key_file = self.path("backup.key_file", value),
+                "key_command" => backup.key_command = self.text("backup.key_command", value),
+                "unencrypted" => backup.unencrypted = self.truth("backup.unencrypted", value),
                 _ => self.setting(
                     &mut backup.times,
                     key,

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use statehouse::entry::Membership;
 use statehouse::error::Error;
 use statehouse::id::{GroupId, Index, Term};
 use statehouse::machine::batch::AppliedState;
@@ -11,7 +12,6 @@ use statehouse::machine::view::Table;
 use statehouse::messages::Applied;
 use statehouse::node::Node;
 use statehouse::node::config::NodeConfig;
-use statehouse::storage::entry::Membership;
 use statehouse::storage::log::LogDb;
 use statehouse::storage::snapshot::{Header, Kind, Snapshots};
 use statehouse::storage::state::{StateDb, StateSizes};

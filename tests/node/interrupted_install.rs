@@ -4,11 +4,11 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use statehouse::entry::Membership;
 use statehouse::error::Error;
 use statehouse::id::{GroupId, Index, StateHash, Term};
 use statehouse::machine::view::Table;
 use statehouse::node::Node;
-use statehouse::storage::entry::Membership;
 use statehouse::storage::snapshot::{Header, Kind, Snapshots, write_rows};
 use statehouse::storage::state::{StateDb, StateSizes};
 use tempfile::TempDir;

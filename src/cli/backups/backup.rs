@@ -18,7 +18,7 @@ use crate::cli::input::confirmation::confirm;
 use crate::cli::input::duration;
 use crate::cli::signals::Signals;
 use crate::cli::{Global, Usage, lifecycle, output};
-use crate::config::{BackupSettings, LaterSettings};
+use crate::config::BackupSettings;
 use crate::messages::backup::Manifest;
 use crate::time;
 
@@ -321,24 +321,20 @@ pub struct NodeBackups {
 
 impl NodeBackups {
     /// The repository and the schedule, if there are any. The options take precedence over the file.
-    pub fn schedule(
-        &self,
-        file: &BackupSettings,
-        later: &LaterSettings,
-    ) -> anyhow::Result<Option<(Repository, Schedule)>> {
-        if later.backup_key_file.is_some() && later.backup_key_command.is_some() {
+    pub fn schedule(&self, file: &BackupSettings) -> anyhow::Result<Option<(Repository, Schedule)>> {
+        if file.key_file.is_some() && file.key_command.is_some() {
             anyhow::bail!(Usage("[backup] has both `key_file` and `key_command`: leave one out".into()));
         }
         let key = keys::key_of(self.backup_key_file.as_ref(), self.backup_key_command.as_ref())
-            .or_else(|| keys::key_of(later.backup_key_file.as_ref(), later.backup_key_command.as_ref()));
-        let is_unencrypted = self.backup_unencrypted || later.backup_unencrypted == Some(true);
+            .or_else(|| keys::key_of(file.key_file.as_ref(), file.key_command.as_ref()));
+        let is_unencrypted = self.backup_unencrypted || file.unencrypted == Some(true);
         if is_unencrypted && key.is_some() {
             anyhow::bail!(Usage(
                 "the backups have a key, and are also to be unencrypted: leave one out".into()
             ));
         }
 
-        let interval_ms = self.archive_every.or(later.backup_archive_every_ms);
+        let interval_ms = self.archive_every.or(file.archive_every_ms);
         let archive_log = self.archive_log || file.archive_log == Some(true);
         let Some(location) = self.backup.as_ref().or(file.to.as_ref()) else {
             if archive_log

@@ -121,10 +121,7 @@ async fn other_machines(
     for name in &restored {
         names.remove(name);
     }
-    if names.is_empty()
-        || restored.is_empty()
-        || ClusterVersion(present.cluster_version) < ClusterVersion::MESSAGES
-    {
+    if names.is_empty() || restored.is_empty() {
         return Default::default();
     }
     let (mut found, unchecked) = match client.accounts_with(restored).await {

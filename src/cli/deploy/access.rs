@@ -110,16 +110,7 @@ impl AccessState {
             Err(denied @ Error::Denied(_)) => return Err(denied).context(NeedsAdministrator),
             roles => roles?,
         };
-        let public = match client.public_access().await {
-            // A cluster of an earlier release has no issuers.
-            Err(Error::Invalid(_) | Error::FailedPrecondition(_)) if spec.roles.is_empty() => {
-                Default::default()
-            }
-            Err(unknown @ Error::Invalid(_)) => {
-                return Err(unknown).context("upgrade Statehouse on all nodes to deploy roles");
-            }
-            public => public?,
-        };
+        let public = client.public_access().await?;
         let mut comparisons = Vec::new();
         for (place, request) in &spec.destinations {
             comparisons.push(
@@ -136,7 +127,7 @@ impl AccessState {
         }
         // Fetched keys change by themselves.
         issuers.iter_mut().filter(|issuer| !issuer.has_fixed_keys).for_each(|issuer| issuer.keys.clear());
-        let (has_users, ruled) = (client.who_am_i().await?.0, client.destinations_with_options().await?);
+        let (has_users, ruled) = (client.who_am_i().await?.0, client.destinations().await?);
         let rules = ruled.iter().filter_map(|(options, it)| Some((it.name.clone(), options.rules.clone()?)));
         let rules = BTreeMap::from_iter(rules);
         let destinations = Vec::from_iter(ruled.into_iter().map(|(_, it)| it));

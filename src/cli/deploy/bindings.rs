@@ -89,22 +89,6 @@ pub(super) async fn reserve_for_new_machines(
 }
 
 impl BindingPlanner<'_> {
-    /// Reports the parts of the file that a cluster before version 10 cannot have.
-    pub fn note_unsupported(&self, plan: &mut DeployPlan) {
-        let Application { bindings, machines, access, .. } = self.application;
-        let remedy = format!("cluster version 10: {}", ClusterVersion::REMEDY);
-        plan.refusals
-            .extend(bindings.listed.iter().map(|(_, it)| format!("the {} needs {remedy}", it.part())));
-        for name in machines.iter().map(|machine| &machine.name) {
-            let is_wide =
-                |grant: &RoleGrant| grant.is_on(name) && grant.function().is_none_or(|it| it == "*");
-            let functions = bindings.reserved_of(name);
-            if !functions.is_empty() && access.public_grants().any(is_wide) {
-                plan.warnings.push(format!("end users may call {functions:?} of {name} until {remedy}"));
-            }
-        }
-    }
-
     /// Reports the bindings of a deployment that cannot read them.
     pub fn note_uncompared(&self, is_accepted: bool, plan: &mut DeployPlan) {
         for part in self.application.bindings.listed.iter().map(|(_, it)| it.part()) {

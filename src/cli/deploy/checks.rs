@@ -97,7 +97,6 @@ async fn prepare(client: &Client, action: &DeployAction<'_>) -> anyhow::Result<(
             (target.spec.name.as_str(), Some(target.artifact))
         }
         DeployAction::Configure(name, _) | DeployAction::Replicate(name, _) => (*name, None),
-        DeployAction::SetIssuer(issuer, _) => return Ok(client.check_token_rules(issuer).await?),
         _ => return Ok(()),
     };
     // A question about any module needs the right `manage`, also before the machine exists.
@@ -149,7 +148,7 @@ async fn run_rehearsal(
 ) -> anyhow::Result<RehearsalReport> {
     let (machine, module) = (upgrade.target.spec.name.clone(), upgrade.target.artifact.module.clone());
     let progress = Progress::start(format!("rehearsing the upgrade of {machine}"));
-    let queries = invariants::to_rehearse(client, application, &machine).await?;
+    let queries = invariants::to_rehearse(application, &machine);
     let request =
         StartRehearsalRequest { machine, module, argument: upgrade.argument.clone(), follow: false };
     let mut starts = 1;

@@ -9,16 +9,9 @@ use crate::error::Error;
 use crate::trial::shadow::rehearsal::invariants::InvariantReport;
 use crate::trial::shadow::rehearsal::report::RehearsalReport;
 
-/// The invariants that a machine's rehearsal is to run. Earlier releases would refuse any.
-pub async fn to_rehearse(
-    client: &Client,
-    application: &Application,
-    machine: &str,
-) -> Result<Vec<String>, Error> {
-    let queries = Vec::from_iter(
-        application.invariants_of(machine).filter(|it| it.suits_rehearsals()).map(|it| it.query.clone()),
-    );
-    Ok(if queries.is_empty() || client.applications().await?.is_some() { queries } else { Vec::new() })
+/// The invariants that a machine's rehearsal is to run.
+pub fn to_rehearse(application: &Application, machine: &str) -> Vec<String> {
+    application.invariants_of(machine).filter(|it| it.suits_rehearsals()).map(|it| it.query.clone()).collect()
 }
 
 /// Returns the reasons to refuse the upgrade, and adds all other results to `details`.

@@ -38,7 +38,7 @@ pub(super) fn check_version(version: ClusterVersion, plan: &mut DeployPlan) {
     for step in &plan.steps {
         let DeployAction::Bind(action) = &step.action else { continue };
         let BindingAction::Set(binding) = &**action else { continue };
-        let (needed, features) = binding.needed_version();
+        let Some((needed, features)) = binding.needed_version() else { continue };
         if version < needed {
             plan.refusals.push(format!("the {}: {}", binding.part(), needed.missing(features, version)));
         }

@@ -131,7 +131,6 @@ struct ClusterView {
     /// In the order of the application's machines.
     machines: Vec<Option<DeployedMachine>>,
     access: Option<AccessState>,
-    /// Empty if the cluster keeps no records.
     records: ApplicationList,
     site: DeployedSite,
 }
@@ -145,10 +144,9 @@ struct Deployment<'a> {
     clients: Vec<GeneratedClient>,
     site: Option<SiteFolder>,
     ownership: Ownership<'a>,
-    /// The id of the cluster, if its version keeps records.
-    cluster: Option<String>,
-    /// The cluster's version, if the deployment has bindings to compare.
-    version: Option<ClusterVersion>,
+    /// The id of the cluster.
+    cluster: String,
+    version: ClusterVersion,
     endpoints: &'a [String],
     /// Whether it compares roles, issuers and destinations.
     has_access: bool,
@@ -169,15 +167,10 @@ impl Deploy {
         let application = &application.with_site_machine();
         let endpoints = endpoints_of(application, global)?;
         let client = &Global { endpoints: endpoints.to_vec(), ..global.clone() }.client()?;
-        let cluster = client.applications().await?.map(|list| format!("{:016x}", list.cluster));
-        ensure!(
-            cluster.is_some() || application.suffix().is_none(),
-            "nothing was changed: environments in one cluster need cluster version 10. Upgrade all nodes and \
-             run `statehouse cluster finalize`, or give the environment its own `endpoints` and `suffix = \
-             false`"
-        );
+        let version = client.status().await?.cluster_version;
+        version.check_served().map_err(anyhow::Error::msg)?;
         // Before the builds, so that a faster deployment of newer sources is noticed, and not replaced.
-        let view = match self.read_cluster(client, application, cluster.is_some()).await {
+        let view = match self.read_cluster(client, application).await {
             Err(why) if why.is::<NeedsAdministrator>() => {
                 let rest = Deploy { machines_only: true, ..self };
                 return Box::pin(rest.run_with(global, Some(why.downcast()?))).await;
@@ -198,7 +191,6 @@ impl Deploy {
         application.invariants.iter().try_for_each(|it| it.check(interfaces[it.machine].1).map(drop))?;
 
         let ownership = Ownership::read(client, application, &artifacts, &view.records.applications).await?;
-        let has_bindings = view.access.is_some() && !application.bindings.listed.is_empty();
         let deployment = Deployment {
             options: &self,
             client,
@@ -207,8 +199,8 @@ impl Deploy {
             clients,
             site,
             ownership,
-            cluster,
-            version: if has_bindings { Some(client.status().await?.cluster_version) } else { None },
+            cluster: format!("{:016x}", view.records.cluster),
+            version,
             endpoints,
             has_access: view.access.is_some(),
             has_chosen_name: overrides.name.is_some(),
@@ -230,18 +222,10 @@ impl Deploy {
         result
     }
 
-    async fn read_cluster(
-        &self,
-        client: &Client,
-        application: &Application,
-        has_records: bool,
-    ) -> anyhow::Result<ClusterView> {
+    async fn read_cluster(&self, client: &Client, application: &Application) -> anyhow::Result<ClusterView> {
         let machines = application.machines.iter().map(|spec| DeployedMachine::read(client, &spec.name));
         let machines = future::try_join_all(machines).await?;
-        let records = match has_records {
-            true => client.applications().await?.context("the cluster no longer lists its applications")?,
-            false => ApplicationList::default(),
-        };
+        let records = client.applications().await?;
         let access =
             if self.machines_only { None } else { AccessState::read(client, application, &records).await? };
         let site = DeployedSite::read(client, application, &machines, &records, self.redeploy).await?;
@@ -308,10 +292,6 @@ impl Deployment<'_> {
             self.note_uncompared(&mut plan);
         }
         self.plan_bindings(view, unlisted, &mut plan);
-        if self.cluster.is_none() && !application.is_project_only {
-            let text = "the cluster records applications only from version 10 on";
-            plan.warnings.push(format!("{text}, so a role or destination that leaves the file may stay"));
-        }
         ownership.note_machines(self.has_chosen_name || options.accept_data_loss, &mut plan);
         ownership.check(records, view.access.as_ref(), options.change_shared, &mut plan);
         for client in self.clients.iter().filter(|client| !client.is_current) {
@@ -345,19 +325,13 @@ impl Deployment<'_> {
         let Deployment { application, options, ownership, .. } = self;
         let (list, replaces_secrets) = (&view.records, options.replace_secrets);
         let planner = BindingPlanner { application, ownership, list, unlisted, replaces_secrets };
-        if self.cluster.is_none() {
-            return planner.note_unsupported(plan);
-        }
         if view.access.is_some() {
             planner.plan_bindings(plan);
             planner.plan_releases(plan);
             if let Some(folder) = &self.site {
                 view.site.plan(folder, list, plan);
             }
-            if let Some(version) = self.version {
-                limits::check_version(version, plan);
-                self.site.iter().for_each(|folder| site::check_version(folder, application, version, plan));
-            }
+            limits::check_version(self.version, plan);
             plan.warnings.extend_from_slice(&application.bindings.warnings);
         } else {
             planner.note_uncompared(options.machines_only, plan);
@@ -384,9 +358,12 @@ impl Deployment<'_> {
 
     /// Names the application and its cluster. Without steps, scripts find only the result in the output.
     fn print_heading(&self, has_steps: bool) -> anyhow::Result<()> {
-        let id = self.cluster.as_ref().map(|id| format!(" {id}")).unwrap_or_default();
-        let line =
-            format!("application {} in the cluster{id} at {}", self.ownership.name, self.endpoints.join(","));
+        let line = format!(
+            "application {} in the cluster {} at {}",
+            self.ownership.name,
+            self.cluster,
+            self.endpoints.join(",")
+        );
         if has_steps {
             return plan::print(line);
         }
@@ -394,14 +371,14 @@ impl Deployment<'_> {
         Ok(())
     }
 
-    /// Changes the record, if the cluster keeps one. A deployer need not manage the unchanged machines.
+    /// Changes the record. A deployer need not manage the unchanged machines.
     async fn record(
         &self,
         change: impl Future<Output = Result<(), Error>>,
         plan: &mut DeployPlan<'_>,
         is_json: bool,
     ) -> anyhow::Result<()> {
-        let result = if self.cluster.is_some() { change.await } else { Ok(()) };
+        let result = change.await;
         let Err(Error::Denied(why)) = result else {
             let stopped = format!("the deployment stopped {}, and can be run again", plan.progress());
             return result.context("cannot record the application").context(stopped);
@@ -451,9 +428,7 @@ impl Deployment<'_> {
             });
         }
         self.record(self.ownership.record_listed(self.client, self.has_access), plan, is_json).await?;
-        if self.cluster.is_some() {
-            bindings::reserve_for_new_machines(self.client, self.application, plan).await?;
-        }
+        bindings::reserve_for_new_machines(self.client, self.application, plan).await?;
         let mut timer = OverwriteTimer::default();
         let mut since_reading = self.confirm(plan).await?;
         while let Some(position) = plan.steps.iter().position(|step| !step.is_done) {
@@ -494,7 +469,7 @@ impl Deployment<'_> {
         let stopped = format!("the deployment stopped {}", plan.progress());
         for _ in 0..LOOKS_MAX {
             let since_reading = Clock::start();
-            let view = self.options.read_cluster(self.client, self.application, self.cluster.is_some()).await;
+            let view = self.options.read_cluster(self.client, self.application).await;
             let view = view.with_context(|| format!("{stopped}, and can be run again"))?;
             let fresh = self.plan(&view, self.options.unlisted)?;
             ensure!(fresh.refusals.is_empty(), "{stopped}:\n  {}", fresh.refusals.join("\n  "));

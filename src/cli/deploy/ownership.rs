@@ -1,7 +1,7 @@
 //! Finds an application's record, keeps it up to date, and refuses steps that would change other
 //! applications.
 //!
-//! Release 0.4.0 and clusters before version 10 keep no records. So the machines that a role, an issuer or a
+//! An application that release 0.4.0 has deployed has no record. So the machines that a role, an issuer or a
 //! destination reaches also show whether others depend on it.
 //!
 //! Promises: the record lists a part before a step makes it, and until a step has withdrawn it.

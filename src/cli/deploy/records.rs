@@ -56,9 +56,7 @@ pub enum ApplicationCommand {
 impl ApplicationCommand {
     pub async fn run(self, global: &Global) -> anyhow::Result<()> {
         let client = global.client()?;
-        let unsupported =
-            format!("records of applications need cluster version 10: {}", ClusterVersion::REMEDY);
-        let found = client.applications().await?.context(unsupported)?;
+        let found = client.applications().await?;
         let action = match self {
             Self::List => return list(global, &found.applications),
             Self::Forget { application } => {

@@ -52,8 +52,6 @@ pub struct DeployedSite {
 /// The step that publishes a site.
 pub struct SiteUpload<'a> {
     folder: &'a SiteFolder,
-    /// The folder's, or that with the fallback that it has had so far.
-    site: Site,
     former: DeployedSite,
     /// The files that have left the site, and stay for open tabs.
     retired: Vec<SiteFile>,
@@ -95,7 +93,7 @@ impl DeployedSite {
 
     pub fn plan<'a>(&self, folder: &'a SiteFolder, list: &ApplicationList, plan: &mut DeployPlan<'a>) {
         let SiteFolder { binding, files, hidden, .. } = folder;
-        let site = &self.settings_for(folder, plan);
+        let site = &folder.site;
         for (path, route) in &folder.shadowed {
             plan.refusals
                 .push(format!("the route \"{route}\" would hide the site's file {path:?}: rename one"));
@@ -143,29 +141,10 @@ impl DeployedSite {
         details.extend(listed("left out", Vec::from_iter(hidden.iter().map(String::as_str))));
         let kept = format!("still served for up to {}", duration::shown(site.keep_ms));
         details.extend(listed(&kept, Vec::from_iter(retired.iter().map(|it| it.path.as_str()))));
-        let upload = SiteUpload { folder, site: site.clone(), former: self.clone(), retired };
+        let upload = SiteUpload { folder, former: self.clone(), retired };
         plan.add("publish", "site", &binding.name, DeployAction::Publish(upload.into()))
             .replacing(self.revision)
             .details = details;
-    }
-
-    /// A site that was deployed with a fallback and with `404.html` may rely on that fallback, so it stays.
-    fn settings_for(&self, folder: &SiteFolder, plan: &mut DeployPlan) -> Site {
-        let had_page = site::find(&self.manifest, &folder.not_found).is_some();
-        if !folder.has_dropped_fallback
-            || !had_page
-            || self.site.fallback != site::INDEX
-            || !folder.files.contains_key(site::INDEX)
-        {
-            return folder.site.clone();
-        }
-        plan.warnings.push(format!(
-            "unknown pages of the site still get {} with the status 200. Set `fallback = false` to send {} \
-             with 404, or `fallback = \"{0}\"` to keep this",
-            site::INDEX,
-            folder.not_found
-        ));
-        Site { fallback: site::INDEX.into(), ..folder.site.clone() }
     }
 
     fn file_changes(&self, SiteFolder { files, .. }: &SiteFolder) -> Vec<String> {
@@ -221,35 +200,6 @@ impl DeployedSite {
     }
 }
 
-/// Refuses a site that nodes of an earlier release would serve wrongly.
-pub fn check_version(
-    folder: &SiteFolder,
-    application: &Application,
-    version: ClusterVersion,
-    plan: &mut DeployPlan,
-) {
-    if version >= ClusterVersion::ROUTES
-        || !plan.steps.iter().any(|it| matches!(it.action, DeployAction::Publish(_)))
-    {
-        return;
-    }
-    let Application { bindings, machines, .. } = application;
-    let is_shared = bindings.site_login.is_some() || machines.iter().any(|it| it.has_shared_clients());
-    let mut refuse = |features| {
-        plan.refusals.push(format!(
-            "the site {}: {}",
-            folder.binding.name,
-            ClusterVersion::ROUTES.missing(features, version)
-        ));
-    };
-    if is_shared && application.suffix().is_some() {
-        refuse("pages that call the machines of their own environment");
-    }
-    if folder.has_new_keys {
-        refuse("`not_found` and `types`");
-    }
-}
-
 fn refuse_missing(SiteFolder { missing, hidden, .. }: &SiteFolder, plan: &mut DeployPlan) {
     for (path, page) in missing.iter().take(MISSING_SHOWN_MAX) {
         let remedy = match hidden.iter().find(|it| is_within(path, it)) {
@@ -269,12 +219,12 @@ fn refuse_missing(SiteFolder { missing, hidden, .. }: &SiteFolder, plan: &mut De
 impl SiteUpload<'_> {
     /// Without its manifest.
     pub fn binding(&self) -> Binding {
-        Binding { site: Some(self.site.clone()), ..self.folder.binding.clone() }
+        Binding { site: Some(self.folder.site.clone()), ..self.folder.binding.clone() }
     }
 
     /// Publishes the site, and returns the nodes that cannot be reached.
     pub async fn apply(&self, client: &Client) -> anyhow::Result<Vec<String>> {
-        let SiteUpload { folder: SiteFolder { binding, files, not_found, .. }, site, former, retired } = self;
+        let SiteUpload { folder: SiteFolder { binding, files, not_found, site, .. }, former, retired } = self;
         let kv = &client.kv(&binding.machine);
         let claim = kv.put(CLAIM_KEY, "").await?;
         let stored = &stored_chunks(kv, former.verifies).await?;

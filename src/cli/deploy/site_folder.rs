@@ -47,10 +47,6 @@ pub struct SiteFolder {
     pub hidden: Vec<String>,
     /// The page for the status 404; empty if there is none.
     pub not_found: String,
-    /// Whether the file has keys that nodes before cluster version 11 ignore.
-    pub has_new_keys: bool,
-    /// Whether the site has no fallback only because it has `404.html`.
-    pub has_dropped_fallback: bool,
     /// The files that pages name, and the site lacks. Each comes with the first such page.
     pub missing: BTreeMap<String, String>,
     /// The files that a route would hide, each with that route.
@@ -120,9 +116,6 @@ impl SiteFolder {
             site,
             files,
             hidden: listing.hidden,
-            has_new_keys: !source.types.is_empty()
-                || source.not_found.as_ref().is_some_and(|it| !it.is_empty()),
-            has_dropped_fallback: has_own_page && !source.has_fallback && source.not_found.is_none(),
             not_found,
             missing: BTreeMap::new(),
             shadowed: Vec::new(),

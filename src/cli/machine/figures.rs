@@ -10,10 +10,10 @@ use crate::error::Error;
 use crate::id::LogTime;
 use crate::messages::calls::{FunctionFigures, GetFiguresResponse};
 
-/// Returns `None` in a cluster with nodes of an earlier release, which refuse the call in one of three ways.
+/// Returns `None` if the user may not read the figures.
 pub async fn read(client: &Client, machine: &str) -> Result<Option<GetFiguresResponse>, Error> {
     match client.function_figures(machine).await {
-        Err(Error::Invalid(_) | Error::Denied(_) | Error::FailedPrecondition(_)) => Ok(None),
+        Err(Error::Denied(_)) => Ok(None),
         figures => figures.map(Some),
     }
 }

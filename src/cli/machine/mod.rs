@@ -238,7 +238,6 @@ impl Machine {
             Machine::Set { name, set } => {
                 let change = settings::settings(&set);
                 let changed = client.configure_machine(&name, change).await?;
-                settings::check_taken(&change, &changed.settings.unwrap_or(change))?;
                 show(global, &changed, &Names::of(&client).await?)
             }
             Machine::Isolate { name, state } => {
@@ -337,16 +336,7 @@ impl CreateCommand {
                     None => Ok(client.machine(name).await?),
                 }
             }
-            created => {
-                let (created, wanted) = (created?, settings.unwrap_or_default());
-                // A node of an earlier release describes a new machine without its settings if its replica
-                // lags, so only settings that it cannot know are compared.
-                let Settings { input_fuel, input_write_bytes, .. } = wanted;
-                let limits = Settings { input_fuel, input_write_bytes, ..Settings::default() };
-                settings::check_taken(&limits, &created.settings.unwrap_or_default())
-                    .with_context(|| format!("the machine {name:?} was created"))?;
-                Ok(created)
-            }
+            created => Ok(created?),
         }
     }
 
@@ -380,10 +370,6 @@ async fn describe(global: &Global, client: &Client, name: &str) -> anyhow::Resul
 
 /// Has the replicas read their checksums, and adds the problems to `replicas`.
 async fn scrub(client: &Client, name: &str, replicas: &mut [VerifiedReplica]) -> Result<(), Error> {
-    if client.status().await.is_ok_and(|status| status.cluster_version < ClusterVersion::AGREED_TIME) {
-        output::notice("the checksums were not read: that needs release 0.5.0 on all nodes");
-        return Ok(());
-    }
     let _progress = Progress::start("reading the checksums on the disks");
     let mut problems = client.scrub_machine(name).await?.problems;
     for replica in replicas.iter_mut().filter(|replica| replica.standing.is_ok()) {

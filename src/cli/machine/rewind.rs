@@ -74,7 +74,7 @@ impl RewindCommand {
 fn describe(name: &str, effects: &RewindMachineResponse) -> String {
     let RewindMachineResponse { cluster_time_ms, ahead_ms, moved_timers, kept_timers, leases, .. } = *effects;
     let [from, to] = [cluster_time_ms + ahead_ms, cluster_time_ms].map(|ms| output::time(LogTime(ms)));
-    let mut lines = vec![
+    let lines = [
         format!(
             "{name} goes back by {}, from {from} to {to}",
             HumanDuration(Duration::from_millis(ahead_ms))
@@ -85,8 +85,6 @@ fn describe(name: &str, effects: &RewindMachineResponse) -> String {
         "idempotency keys keep their remaining time; expired keys and fired timers do not return".into(),
         "times in the machine's own rows, and in tokens that were issued meanwhile, stay as they are".into(),
     ];
-    lines
-        .extend(effects.drops_kept_state.then(|| "the state from before the last upgrade is dropped".into()));
     lines.join("\n  ")
 }
 
@@ -98,6 +96,5 @@ fn as_json(name: &str, effects: &RewindMachineResponse) -> Value {
         "moved_timers": effects.moved_timers,
         "kept_timers": effects.kept_timers,
         "leases": effects.leases,
-        "drops_kept_state": effects.drops_kept_state,
     })
 }

@@ -298,7 +298,7 @@ impl RollbackOptions {
 /// Points out the site of the machine's application, if the user may see its record.
 async fn site_notice(client: &Client, machine: &str) -> Option<String> {
     let (records, machine) =
-        (client.applications().await.ok()??.applications, PartKind::Machine.named(machine));
+        (client.applications().await.ok()?.applications, PartKind::Machine.named(machine));
     let mut parts = records.iter().filter(|it| it.parts.contains(&machine)).flat_map(|it| &it.parts);
     let site = &parts.find(|part| part.kind() == PartKind::Site)?.name;
     Some(format!(

@@ -126,7 +126,7 @@ pub async fn import(
     check_module(client, module).await?;
     // An export has no seed. It goes with the rows, so that no interruption leaves the machine without one.
     let version = client.status().await?.cluster_version;
-    let has_seed = version >= ClusterVersion::SECRET_SEEDS;
+    version.check_served().map_err(anyhow::Error::msg)?;
     let (mut spooled, state) = spool(&mut lines, version)?;
     lines.warn(as_json);
     let machine = SavedMachine {
@@ -148,23 +148,10 @@ pub async fn import(
                      start them with `statehouse outbox resume {name}`"
                 ));
             }
-            if !has_seed {
-                seed_later(client, name).await;
-            }
             return Ok(());
         }
         client.import(ImportStep::Write(Piece { cursor: Some(cursor), data: data.into() })).await?;
         cursor.offset += bytes as u64;
-    }
-}
-
-/// Gives an imported machine a seed if the cluster has reached that version meanwhile, or else warns.
-async fn seed_later(client: &Client, name: &str) {
-    if let Err(why) = client.seed_random(name).await {
-        output::notice(format_args!(
-            "warning: the random numbers of {name} can be predicted until `statehouse machine seed-random \
-             {name}` succeeds: {why}"
-        ));
     }
 }
 
@@ -224,9 +211,7 @@ fn spool(lines: &mut ExportLines, version: ClusterVersion) -> anyhow::Result<(Fi
     let writes = outbox::rows_for(entries.into_values().collect(), since_ms, version)?;
     let mut of_host =
         BTreeMap::from_iter(writes.into_iter().filter_map(|write| Some((write.key, write.value?))));
-    if version >= ClusterVersion::SECRET_SEEDS {
-        of_host.insert(SEED_ROW.to_vec(), Bytes::copy_from_slice(&time::secret()));
-    }
+    of_host.insert(SEED_ROW.to_vec(), Bytes::copy_from_slice(&time::secret()));
     for (key, value) in of_host {
         rows::write(&mut out, Table::Leases, &key, &value)?;
     }

@@ -113,7 +113,7 @@ impl Clearing<'_> {
             while let Some(greatest) = rest.first() {
                 let batch = &rest[..rest.len().min(size.rows)];
                 // Otherwise a key that the machine's code chose would be generated again.
-                let last_id = if remote.has_edit_terms { id_of(&remote.table, &greatest.key) } else { 0 };
+                let last_id = id_of(&remote.table, &greatest.key);
                 let write = WriteRequest { last_id, ..remote.name.write_request(batch.to_vec(), None) };
                 let deletion = self.with_room(async || remote.client.delete_rows(write.clone()).await);
                 if let Some(response) = size.measure(batch.len(), deletion).await? {

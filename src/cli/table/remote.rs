@@ -18,8 +18,6 @@ pub(super) struct RemoteTable {
     pub table: TableDescription,
     pub description: Description,
     pub command_bytes_max: usize,
-    /// Whether the cluster checks conditions on rows, and reserves ids.
-    pub has_edit_terms: bool,
 }
 
 impl TableName {
@@ -33,6 +31,7 @@ impl TableName {
         // It outlasts an election, and names the remedy for a missing right or description.
         client.list_tables(&self.machine, false).await?;
         let described = client.describe_tables(&self.machine).await?;
+        ClusterVersion(described.cluster_version).check_served().map_err(Error::FailedPrecondition)?;
         let description = Description::parse(&described.description).map_err(Error::Invalid)?;
         let table = description.table(&self.table).cloned().map_err(Error::NotFound);
         Ok(table.map(|table| RemoteTable {
@@ -41,7 +40,6 @@ impl TableName {
             table,
             description,
             command_bytes_max: described.command_bytes_max as usize,
-            has_edit_terms: ClusterVersion(described.cluster_version) >= ClusterVersion::EDIT_TERMS,
         }))
     }
 

@@ -28,20 +28,20 @@ pub struct Anonymous {
 
 impl Anonymous {
     pub async fn run(self, global: &Global, client: &Client) -> anyhow::Result<()> {
-        let in_environments = client.applications().await?.map(|list| list.anonymous);
+        let in_environments = client.applications().await?.anonymous;
         if let Some(environment) = self.env {
-            let all = in_environments.with_context(|| {
-                format!("environments need cluster version 10: {}", ClusterVersion::REMEDY)
-            })?;
             if self.role.is_none() && !self.none {
-                let role = all.into_iter().find(|it| it.environment == environment).unwrap_or_default().role;
+                let role = in_environments
+                    .into_iter()
+                    .find(|it| it.environment == environment)
+                    .unwrap_or_default()
+                    .role;
                 let shared = client.public_access().await?.anonymous.unwrap_or_default();
                 return show(global, &AnonymousAccess { role, ..shared });
             }
             let anonymous = EnvironmentRole { environment, role: self.role.unwrap_or_default() };
             return changed(global, &client.set_anonymous_in(anonymous).await?);
         }
-        let in_environments = in_environments.unwrap_or_default();
         if let Some(own) =
             self.role.as_deref().and_then(environment::of).filter(|it| environment::check_name(it).is_ok())
         {

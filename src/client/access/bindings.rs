@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use prost::Message;
 
-use super::v1::{BindingChange, Hook, Route, Routes, SignatureScheme, Site};
+use super::v1::{BindingChange, Hook, Route, Routes, Site};
 use super::{ALL_FUNCTIONS, ApplicationPart, Binding, BindingAction, PartKind};
 use crate::id::ClusterVersion;
 use crate::machine::environment;
@@ -36,19 +36,12 @@ impl Binding {
         }
     }
 
-    /// The first cluster version that can have it, and its description for an error.
-    pub fn needed_version(&self) -> (ClusterVersion, &'static str) {
-        if self.routes.as_ref().is_some_and(|api| {
-            api.style.is_some_and(|style| style.has_comma_lists)
-                || api.routes.iter().any(|it| !it.cleared.is_empty())
-        }) {
-            return (ClusterVersion::SAFE_DEFAULTS, "`comma_lists` and `cleared`");
-        }
-        let is_described = self.hook.as_ref().is_some_and(|hook| hook.scheme() == SignatureScheme::Described);
-        match is_described || self.routes.is_some() {
-            true => (ClusterVersion::ROUTES, "routes, and hooks with other schemes or an `id`,"),
-            false => (ClusterVersion::BINDINGS, "hooks, schedules and sites"),
-        }
+    /// The cluster version and the features for which it must wait, unless every cluster can have it.
+    pub fn needed_version(&self) -> Option<(ClusterVersion, &'static str)> {
+        let api = self.routes.as_ref()?;
+        let is_new = api.style.is_some_and(|style| style.has_comma_lists)
+            || api.routes.iter().any(|it| !it.cleared.is_empty());
+        is_new.then_some((ClusterVersion::SAFE_DEFAULTS, "`comma_lists` and `cleared`"))
     }
 
     /// The hosts that its site or its routes list.

@@ -3,19 +3,11 @@
 use std::fmt;
 
 use super::v1::{DestinationOptions, Masking, OauthClient};
-use crate::machine::outbox::RequestRules;
 
 /// The headers whose values are credentials by their definition (RFC 9110, RFC 6265).
 pub const CREDENTIAL_HEADERS: [&str; 3] = ["authorization", "cookie", "proxy-authorization"];
 
-impl DestinationOptions {
-    /// Whether a cluster before version 11 would ignore something that the operator has asked for.
-    pub fn needs_version_11(&self) -> bool {
-        self.oauth.is_some()
-            || self.masking.as_ref().is_some_and(|masking| masking.is_stated)
-            || self.rules.as_ref().is_some_and(RequestRules::needs_version_11)
-    }
-}
+impl DestinationOptions {}
 
 impl Masking {
     /// Names the path of a destination's URL.

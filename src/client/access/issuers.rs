@@ -57,11 +57,6 @@ impl Issuer {
         self.rules.get_or_insert_default()
     }
 
-    /// Whether nodes before cluster version 10 would misread it.
-    pub fn needs_token_rules(&self) -> bool {
-        self.has_tenants() || self.settings().rules.is_some()
-    }
-
     /// The claim that identifies a user.
     pub fn user_claim(&self) -> &str {
         Some(self.rules().user_claim.as_str()).filter(|claim| !claim.is_empty()).unwrap_or(SUBJECT)

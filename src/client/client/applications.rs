@@ -5,25 +5,15 @@ use crate::access::v1::applications_client::ApplicationsClient;
 use crate::access::v1::{BindingChange, ListApplicationsRequest};
 use crate::access::{ApplicationChange, ApplicationList, BindingAction, EnvironmentRole};
 use crate::error::Error;
-use crate::id::ClusterVersion;
 
 impl Client {
-    /// The records that the user may see. `None` if the cluster's version has no records.
+    /// The records that the user may see.
     #[doc(hidden)]
-    pub async fn applications(&self) -> Result<Option<ApplicationList>, Error> {
+    pub async fn applications(&self) -> Result<ApplicationList, Error> {
         let call = |channel, message| async move {
             ApplicationsClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX).list(message).await
         };
-        match self.call(RetryPolicy::Always, ListApplicationsRequest {}, call).await {
-            Err(Error::FailedPrecondition(_)) => Ok(None),
-            // An earlier release keeps the methods that it does not know for administrators.
-            Err(Error::Invalid(_) | Error::Denied(_))
-                if self.status().await?.cluster_version < ClusterVersion::ENVIRONMENTS =>
-            {
-                Ok(None)
-            }
-            listed => listed.map(Some),
-        }
+        self.call(RetryPolicy::Always, ListApplicationsRequest {}, call).await
     }
 
     /// Changes the record of an application.

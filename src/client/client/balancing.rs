@@ -1,9 +1,7 @@
 //! Calls about the moves of leaders and replicas.
 
-use super::outboxes::UNKNOWN_CALL;
 use super::{Client, RetryPolicy};
 use crate::error::Error;
-use crate::id::ClusterVersion;
 use crate::proto::v1::balancing_client::BalancingClient;
 use crate::proto::v1::{self, BalanceOptions, BalanceStatus};
 
@@ -37,27 +35,15 @@ impl Client {
         let call =
             |channel, message| async move { BalancingClient::new(channel).prefer_zones(message).await };
         let message = v1::ZonePreference { machine: machine.unwrap_or_default().into(), zones };
-        match self.call(RetryPolicy::Idempotent, message, call).await {
-            Err(Error::Invalid(why)) if why.ends_with(UNKNOWN_CALL) => {
-                Err(Error::FailedPrecondition(format!(
-                    "preferred zones need cluster version {}: {}",
-                    ClusterVersion::PREFERRED_ZONES,
-                    ClusterVersion::REMEDY
-                )))
-            }
-            set => set.map(drop),
-        }
+        self.call(RetryPolicy::Idempotent, message, call).await.map(drop)
     }
 
-    /// The preferred zones. A cluster with a node of a release before 0.6.0 has none.
+    /// The preferred zones.
     #[doc(hidden)]
     pub async fn zone_preferences(&self) -> Result<v1::ZonePreferences, Error> {
         let call =
             |channel, message| async move { BalancingClient::new(channel).list_preferences(message).await };
-        match self.call(RetryPolicy::Always, v1::ListPreferencesRequest {}, call).await {
-            Err(Error::Invalid(why)) if why.ends_with(UNKNOWN_CALL) => Ok(Default::default()),
-            listed => listed,
-        }
+        self.call(RetryPolicy::Always, v1::ListPreferencesRequest {}, call).await
     }
 
     /// Sets the number of a machine's replicas. Returns the names of the nodes that are to have one.

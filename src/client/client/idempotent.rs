@@ -1,23 +1,13 @@
 //! Exactly-once commands by an idempotency key that the caller chooses.
 
-use std::sync::atomic::Ordering;
-use std::time::Duration;
-
 use bytes::Bytes;
 
 use super::Client;
 use super::session::retry::Retry;
 use crate::error::Error;
-use crate::id::ClusterVersion;
 use crate::machine::outcome::Outcome;
 use crate::messages::Applied;
 use crate::proto::v1;
-use crate::time::Clock;
-
-/// How long a command waits for the cluster's version to rise, which a new cluster's does within seconds.
-const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause between two checks of the cluster's version.
-const VERSION_PAUSE: Duration = Duration::from_millis(100);
 
 /// Idempotency keys.
 impl Client {
@@ -64,9 +54,6 @@ impl Client {
         let message = v1::ApplyRequest { machine: machine.into(), command, numbered: None, idempotency_key };
         let (request, mut tries) = ("the command with an idempotency key", Retry::within(self.timeout));
         let caller = self.keeping_claims().into_owned();
-        while let Err(why) = caller.clone().with_timeout(tries.next()).check_keys_supported().await {
-            tries.again(request, why).await?;
-        }
         tries.await_upload(&message.command);
         loop {
             let client = caller.clone().with_timeout(tries.next());
@@ -84,27 +71,5 @@ impl Client {
                 Err(_) => return Err(tries.late_under_way(request)),
             }
         }
-    }
-
-    /// Checks that all nodes know idempotency keys. A node of an earlier release would ignore the field, and
-    /// apply each repetition. The cluster's version never falls, so one success is enough.
-    async fn check_keys_supported(&self) -> Result<(), Error> {
-        let (needed, clock) = (ClusterVersion::IDEMPOTENCY_KEYS, Clock::start());
-        while !self.nodes.supports_keys.load(Ordering::Relaxed) {
-            let status = self.status().await.map_err(|why| match why {
-                // No command was sent yet.
-                Error::Unknown(why) | Error::DeadlineExceeded(why) => Error::Unavailable(why),
-                why => why,
-            })?;
-            if status.cluster_version >= needed {
-                self.nodes.supports_keys.store(true, Ordering::Relaxed);
-            } else if Duration::from_nanos(clock.elapsed_ns()) < VERSION_TIMEOUT {
-                tokio::time::sleep(VERSION_PAUSE).await;
-            } else {
-                let why = needed.missing("idempotency keys", status.cluster_version);
-                return Err(Error::FailedPrecondition(why));
-            }
-        }
-        Ok(())
     }
 }

@@ -8,7 +8,6 @@ use crate::access::v1::issuers_client::IssuersClient;
 use crate::access::v1::{IssuerName, ListIssuersRequest, SetIssuerRequest};
 use crate::access::{AnonymousAccess, DEVELOPMENT_CLAIMS_HEADER, Issuer, PublicAccess};
 use crate::error::Error;
-use crate::id::ClusterVersion;
 use crate::proto::v1::users_client::UsersClient;
 use crate::proto::v1::{LoginRequest, Token};
 
@@ -40,27 +39,11 @@ impl Client {
         only_new: bool,
         same_users: bool,
     ) -> Result<Vec<String>, Error> {
-        self.check_token_rules(&issuer).await?;
-        // Without the field, the issuer would keep its present rules.
+        // Without the field, a node of release 0.6.0 would keep the present rules.
         issuer.rules.get_or_insert_default();
         let message = SetIssuerRequest { issuer: Some(issuer), only_new, same_users };
         let call = |channel, message| async move { IssuersClient::new(channel).set(message).await };
         Ok(self.call(RetryPolicy::IfNotDone, message, call).await?.late_nodes)
-    }
-
-    /// Fails if the cluster may have a node of an earlier release, which would ignore the issuer's rules.
-    #[doc(hidden)]
-    pub async fn check_token_rules(&self, issuer: &Issuer) -> Result<(), Error> {
-        // Applications have the same version, and their list waits for that of a new cluster to rise.
-        if !issuer.needs_token_rules() || self.applications().await?.is_some() {
-            return Ok(());
-        }
-        Err(Error::FailedPrecondition(format!(
-            "the issuer {} needs cluster version 10 for conditions, tenants, a user claim, a URL of the keys \
-             or the audience `none`: {}",
-            issuer.name,
-            ClusterVersion::REMEDY
-        )))
     }
 
     /// Gets a token from the login for development. `claims` is a JSON object, or empty.

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 
-use super::outboxes::UNKNOWN_CALL;
 use super::{Client, RetryPolicy};
 use crate::diagnosis::Diagnosis;
 use crate::error::Error;
@@ -111,15 +110,12 @@ impl Client {
         self.call(RetryPolicy::Idempotent, message, call).await.map(drop)
     }
 
-    /// The state of the upgrade of Statehouse. `None` if the node runs a release before 0.6.0.
+    /// The state of the upgrade of Statehouse.
     #[doc(hidden)]
-    pub async fn cluster_upgrade(&self) -> Result<Option<ClusterUpgrade>, Error> {
+    pub async fn cluster_upgrade(&self) -> Result<ClusterUpgrade, Error> {
         let call =
             |channel, message| async move { MembersClient::new(channel).describe_upgrade(message).await };
-        match self.call(RetryPolicy::Always, v1::DescribeUpgradeRequest {}, call).await {
-            Err(Error::Invalid(why)) if why.ends_with(UNKNOWN_CALL) => Ok(None),
-            described => described.map(Some),
-        }
+        self.call(RetryPolicy::Always, v1::DescribeUpgradeRequest {}, call).await
     }
 
     /// The certificate and the key of the cluster's authority, for a node that is about to join.
@@ -142,10 +138,8 @@ impl Client {
     pub async fn standby(&self) -> Result<Option<v1::StandbyStatus>, Error> {
         let call =
             |channel, message| async move { MembersClient::new(channel).describe_standby(message).await };
-        match self.call(RetryPolicy::Always, v1::DescribeStandbyRequest {}, call).await {
-            Err(Error::Invalid(why)) if why.ends_with(UNKNOWN_CALL) => Ok(None),
-            described => described.map(|status| Some(status).filter(|status| status.is_standby)),
-        }
+        let status = self.call(RetryPolicy::Always, v1::DescribeStandbyRequest {}, call).await?;
+        Ok(status.is_standby.then_some(status))
     }
 
     /// Makes a standby a cluster of its own.
@@ -164,12 +158,7 @@ impl Client {
     pub async fn finalize_upgrade(&self) -> Result<ClusterUpgrade, Error> {
         let call =
             |channel, message| async move { MembersClient::new(channel).finalize_upgrade(message).await };
-        match self.call(RetryPolicy::Idempotent, v1::FinalizeUpgradeRequest {}, call).await {
-            Err(Error::Invalid(why)) if why.ends_with(UNKNOWN_CALL) => Err(Error::FailedPrecondition(
-                "the node that has answered runs a release before 0.6.0: upgrade all nodes first".into(),
-            )),
-            finalized => finalized,
-        }
+        self.call(RetryPolicy::Idempotent, v1::FinalizeUpgradeRequest {}, call).await
     }
 }
 

@@ -123,8 +123,6 @@ struct Nodes {
     files: TlsFiles,
     /// Position of the node that answered last.
     current: AtomicUsize,
-    /// Whether the cluster is known to support idempotency keys.
-    supports_keys: AtomicBool,
     /// Whether the next request is the first of a client that looks for a node that answers.
     wants_probe: AtomicBool,
 }

@@ -1,6 +1,6 @@
 //! Calls about the tables of typed machines. They outlast an election, and each write is applied once.
 
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::credentials::Connection;
 use super::session::retry::Retry;
@@ -18,12 +18,10 @@ fn stub(channel: Connection) -> TablesClient<Connection> {
 }
 
 impl Client {
-    /// The JSON that describes a machine's tables; `None` if it has none, the user may not see it, or the
-    /// node is too old to know.
+    /// The JSON that describes a machine's tables; `None` if it has none, or the user may not see it.
     #[doc(hidden)]
     pub async fn table_description(&self, machine: &str) -> Result<Option<String>, Error> {
         match self.describe_tables(machine).await {
-            // Earlier releases require the right `administer` for the calls that they do not know.
             Err(Error::Denied(_)) => Ok(None),
             described => Ok(Some(described?.description).filter(|json| !json.is_empty())),
         }
@@ -31,14 +29,7 @@ impl Client {
 
     #[doc(hidden)]
     pub async fn describe_tables(&self, machine: &str) -> Result<DescribeResponse, Error> {
-        let call = |channel, message| async move {
-            match stub(channel).describe(message).await {
-                Err(status) if status.code() == Code::Unimplemented && status.message().is_empty() => {
-                    Ok(Response::new(DescribeResponse::default()))
-                }
-                answer => answer,
-            }
-        };
+        let call = |channel, message| async move { stub(channel).describe(message).await };
         self.call(RetryPolicy::Always, DescribeRequest { machine: machine.into() }, call).await
     }
 

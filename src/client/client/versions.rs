@@ -14,17 +14,13 @@ use crate::proto::v1::machines_client::MachinesClient;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Client {
-    /// Upgrades a machine. Safeguards other than the default are refused unless the cluster supports them.
+    /// Upgrades a machine.
     #[doc(hidden)]
     pub async fn send_upgrade(
         &self,
         message: v1::UpgradeMachineRequest,
         accepts_data_loss: bool,
     ) -> Result<v1::UpgradeMachineResponse, Error> {
-        if message.keep_ms.is_some() || message.guard_ms > 0 {
-            // A node of an earlier release would ignore these fields. It does not know this call.
-            self.machine_history(&message.name).await?;
-        }
         let call = |channel, message| async move {
             match accepts_data_loss {
                 true => MachinesClient::new(channel).upgrade_with_data_loss(message).await,
@@ -45,7 +41,7 @@ impl Client {
         self.waiting_for_compilers().call(RetryPolicy::IfNotDone, message, call).await
     }
 
-    /// The indexes that an upgrade builds. Empty if the node is of an earlier release.
+    /// The indexes that an upgrade builds.
     #[doc(hidden)]
     pub async fn describe_index_build(
         &self,
@@ -57,12 +53,7 @@ impl Client {
         let call = |channel, message| async move {
             MachinesClient::new(channel).describe_index_build(message).await
         };
-        match self.waiting_for_compilers().call(RetryPolicy::Always, message, call).await {
-            Err(Error::Invalid(why)) if why.contains("does not know this call") => Ok(Default::default()),
-            // Earlier releases require the right `administer` for the calls that they do not know.
-            Err(Error::Denied(_)) => Ok(Default::default()),
-            described => described,
-        }
+        self.waiting_for_compilers().call(RetryPolicy::Always, message, call).await
     }
 
     /// Upgrades a machine only if it runs the expected module.
@@ -75,8 +66,8 @@ impl Client {
         self.waiting_for_compilers().call(RetryPolicy::IfNotDone, message, call).await
     }
 
-    /// Compares a machine's tables and tasks with a module's. `None` from a node of an earlier release, and
-    /// for a user who may not change the machine.
+    /// Compares a machine's tables and tasks with a module's. `None` for a user who may not change the
+    /// machine.
     #[doc(hidden)]
     pub async fn compare_tables(
         &self,
@@ -85,8 +76,6 @@ impl Client {
         let call =
             |channel, message| async move { MachinesClient::new(channel).compare_tables(message).await };
         match self.waiting_for_compilers().call(RetryPolicy::Always, message, call).await {
-            Err(Error::Invalid(why)) if why.contains("does not know this call") => Ok(None),
-            // Earlier releases require the right `administer` for the calls that they do not know.
             Err(Error::Denied(_)) => Ok(None),
             compared => compared.map(Some),
         }
@@ -100,7 +89,7 @@ impl Client {
             let call = |channel, message| async move { MachinesClient::new(channel).history(message).await };
             client.call(RetryPolicy::Always, message, call).await
         };
-        self.with_retries(&format!("reading the history of {name:?}"), attempt).await.map_err(explain_release)
+        self.with_retries(&format!("reading the history of {name:?}"), attempt).await
     }
 
     /// Describes a rollback without doing it.
@@ -115,7 +104,7 @@ impl Client {
             };
             client.call(RetryPolicy::Always, message.clone(), call).await
         };
-        self.with_retries("the preview of the rollback", attempt).await.map_err(explain_release)
+        self.with_retries("the preview of the rollback", attempt).await
     }
 
     /// Rolls a machine back. The request names the change to undo, so it is repeated after any temporary
@@ -181,7 +170,7 @@ impl Client {
     pub async fn confirm_upgrade(&self, name: &str) -> Result<(), Error> {
         let message = v1::ConfirmUpgradeRequest { name: name.into() };
         let call = |channel, message| async move { MachinesClient::new(channel).confirm(message).await };
-        self.call(RetryPolicy::IfNotDone, message, call).await.map(drop).map_err(explain_release)
+        self.call(RetryPolicy::IfNotDone, message, call).await.map(drop)
     }
 
     /// Gives a machine a new secret seed for its random numbers. Returns the index of that change.
@@ -198,7 +187,7 @@ impl Client {
         let message = v1::SkipRevisionsRequest { name: name.into() };
         let call =
             |channel, message| async move { MachinesClient::new(channel).skip_revisions(message).await };
-        self.call(RetryPolicy::IfNotDone, message, call).await.map(drop).map_err(explain_release)
+        self.call(RetryPolicy::IfNotDone, message, call).await.map(drop)
     }
 
     /// Sets whether every call of a machine has a fresh instance. Returns the index of that change.
@@ -216,17 +205,5 @@ impl Client {
         let call =
             |channel, message| async move { MachinesClient::new(channel).share_instances(message).await };
         Ok(self.call(RetryPolicy::IfNotDone, message, call).await?.index)
-    }
-}
-
-/// Adds the remedy to the error of a node that does not know a call.
-fn explain_release(error: Error) -> Error {
-    match error {
-        Error::Invalid(why) if why.contains("does not know this call") => Error::FailedPrecondition(format!(
-            "the node's release has no histories, rollbacks, kept states or guards, so nothing was changed: \
-             upgrade Statehouse on all nodes first ({})",
-            why.trim_end_matches([':', ' '])
-        )),
-        error => error,
     }
 }

@@ -36,7 +36,7 @@ const PAUSE_MAX_MS: u64 = 2_000;
 pub struct ClientWatch {
     client: Client,
     machine: String,
-    /// The machine's id, once a node has sent it. Releases up to 0.3.0 send none.
+    /// The machine's id, once a node has sent it.
     machine_id: Option<AsciiMetadataValue>,
     /// Has the next revision, once one is known.
     spec: WatchSpec,

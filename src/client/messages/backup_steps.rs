@@ -5,7 +5,6 @@ use super::backup::{
     import_request,
 };
 use crate::error::Error;
-use crate::id::ClusterVersion;
 use crate::machine::batch::AppliedState;
 use crate::machine::outbox::Accounts;
 
@@ -83,11 +82,6 @@ impl Manifest {
     pub fn keeps_log(&self) -> bool {
         let is_unknown = self.wall_ms == 0;
         self.only.is_empty() || self.archives_log || is_unknown
-    }
-
-    /// Whether all nodes know the steps for many machines, which release 0.2.0 lacks.
-    pub fn has_bulk_steps(&self) -> bool {
-        ClusterVersion(self.cluster_version) > ClusterVersion::BACKUPS
     }
 
     /// Whether both have the same machines, modules, destinations, users and roles.

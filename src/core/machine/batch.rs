@@ -4,17 +4,17 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::idempotency::field::KeyField;
 use super::lease::LeaseCounts;
+use super::outbox::Step;
 use super::outbox::{Delivery, OutboxStep};
 use super::outcome::HostCode;
 use super::prefixes;
-use super::principal::{self, Principal};
+use super::principal::Principal;
 use super::quota::Quota;
 use super::resident::Replacement;
 use super::settings::Settings;
+use super::table_editor;
 use super::versions::{Rollback, VersionAct, VersionStep};
-use super::{table_editor, table_edits};
 use crate::error::{Fault, REPAIR};
 use crate::id::{ClusterVersion, Digest, Index, LogTime, Revision, StateHash};
 
@@ -52,7 +52,7 @@ pub struct Operation {
     #[prost(bytes = "vec", tag = "15")]
     pub trace: Vec<u8>,
     /// The user that sent it; empty if there is none. From cluster version 9 on, it may also have the
-    /// roles and claims: [`input_user`](Operation::input_user) returns the name.
+    /// roles and claims.
     #[prost(string, tag = "16")]
     pub user: String,
     /// The user's limits in the machine, if there are any. From [`ClusterVersion::BACKUPS`] on.
@@ -139,66 +139,56 @@ struct Handling {
     is_alone: bool,
     unblocks_machine: bool,
     hides_user: bool,
-    /// The first cluster version that has this kind.
-    version: ClusterVersion,
 }
 
 impl Handling {
+    const PLAIN: Handling =
+        Handling { is_charged: false, is_alone: false, unblocks_machine: false, hides_user: false };
+
     /// Has no wildcard, so that a new kind of operation does not compile until it is listed here.
     #[inline]
     fn of(operation: &Operation) -> Handling {
-        let (since, plain) = (Handling::since, Handling::since(ClusterVersion::FIRST));
+        let plain = Handling::PLAIN;
         let Some(act) = &operation.act else { return plain };
         match act {
-            Act::Command(_) | Act::Grant(_) | Act::OpenSession(_) => Handling { is_charged: true, ..plain },
-            Act::GrantAs(_) => Handling { is_charged: true, ..since(ClusterVersion::AGREED_ENDINGS) },
-            Act::Deliver(_) => Handling { is_charged: true, ..since(ClusterVersion::MESSAGES) },
+            Act::Command(_) | Act::Grant(_) | Act::GrantAs(_) | Act::OpenSession(_) | Act::Deliver(_) => {
+                Handling { is_charged: true, ..plain }
+            }
             Act::Upgrade(_) => Handling { is_alone: true, ..plain },
             Act::Version(version) => version.step.as_ref().map_or(plain, Handling::of_version),
             Act::Verdict(_) => Handling { unblocks_machine: true, ..plain },
-            Act::Revoke(_) | Act::Expire(_) => Handling { hides_user: true, ..plain },
-            Act::Outbox(step) => Handling { hides_user: true, ..since(step.needed_version()) },
-            Act::Create(create) => create.settings.map_or(plain, |settings| since(settings.needed_version())),
-            Act::Configure(settings) => since(settings.needed_version()),
-            Act::Fork(()) => since(ClusterVersion::BACKUPS),
-            Act::Compact(_) => since(ClusterVersion::OWNERS),
-            Act::ExpireKeys(()) => since(ClusterVersion::IDEMPOTENCY_KEYS),
-            Act::Beacon(_) | Act::Renew(_) | Act::Trim(_) => plain,
+            Act::Revoke(_) | Act::Expire(_) | Act::Outbox(_) => Handling { hides_user: true, ..plain },
+            Act::Create(_)
+            | Act::Configure(_)
+            | Act::Fork(())
+            | Act::Compact(_)
+            | Act::ExpireKeys(())
+            | Act::Beacon(_)
+            | Act::Renew(_)
+            | Act::Trim(_) => plain,
         }
     }
 
     fn of_version(act: &VersionAct) -> Handling {
-        let (since, alone) =
-            (Handling::since, |version| Handling { is_alone: true, ..Handling::since(version) });
         match act {
-            VersionAct::Rollback(Rollback { retries: true, .. }) => alone(ClusterVersion::TESTED_WRITES),
-            VersionAct::Rollback(Rollback { build: 1.., .. })
+            VersionAct::Upgrade(_)
+            | VersionAct::Rollback(_)
             | VersionAct::BeginBuild(_)
             | VersionAct::Build(_)
-            | VersionAct::AbandonBuild(_) => alone(ClusterVersion::INDEX_BUILDS),
-            VersionAct::Upgrade(checked) if checked.build > 0 => alone(ClusterVersion::INDEX_BUILDS),
-            VersionAct::Rollback(Rollback { tripwire: 1.., .. })
+            | VersionAct::AbandonBuild(_)
             | VersionAct::Tripwire(_)
-            | VersionAct::Upgrade(_) => alone(ClusterVersion::TABLES),
-            VersionAct::Rollback(_) => alone(ClusterVersion::ROLLBACKS),
-            VersionAct::Confirm(()) | VersionAct::Continue(()) => since(ClusterVersion::ROLLBACKS),
-            VersionAct::Create(seeded) => {
-                let settings = seeded.create.settings.unwrap_or_default();
-                since(settings.needed_version().max(ClusterVersion::SECRET_SEEDS))
-            }
-            VersionAct::Seed(_) => alone(ClusterVersion::SECRET_SEEDS),
-            VersionAct::Isolate(_) => since(ClusterVersion::ISOLATION),
-            VersionAct::ShareInstances(_) => since(ClusterVersion::SEPARATION),
-            VersionAct::CrashedQueries(_) => since(ClusterVersion::GUARDED_QUERIES),
-            VersionAct::StepClock(_) => alone(ClusterVersion::AGREED_TIME),
-            VersionAct::Gap(_) => alone(ClusterVersion::ELAPSED_TIME),
-            VersionAct::Replace(_) => alone(ClusterVersion::STAND_INS),
-            VersionAct::Erase(_) => since(ClusterVersion::ERASURE),
+            | VersionAct::Seed(_)
+            | VersionAct::StepClock(_)
+            | VersionAct::Gap(_)
+            | VersionAct::Replace(_) => Handling { is_alone: true, ..Handling::PLAIN },
+            VersionAct::Confirm(())
+            | VersionAct::Continue(())
+            | VersionAct::Create(_)
+            | VersionAct::Isolate(_)
+            | VersionAct::ShareInstances(_)
+            | VersionAct::CrashedQueries(_)
+            | VersionAct::Erase(_) => Handling::PLAIN,
         }
-    }
-
-    fn since(version: ClusterVersion) -> Handling {
-        Handling { is_charged: false, is_alone: false, unblocks_machine: false, hides_user: false, version }
     }
 }
 
@@ -508,20 +498,15 @@ impl Operation {
         }
     }
 
-    /// The first cluster version whose replicas all understand it. An earlier replica would diverge.
+    /// The first cluster version at which it may be proposed. A replica of the previous release would
+    /// diverge on an operation that it does not understand.
     pub fn needed_version(&self) -> ClusterVersion {
-        let field = KeyField::of(self);
-        let additions = [
-            (self.quota.is_some(), ClusterVersion::BACKUPS),
-            (!self.idempotency_key.is_empty(), ClusterVersion::IDEMPOTENCY_KEYS),
-            (!matches!(field, KeyField::Plain(_)), ClusterVersion::STABLE_KEYS),
-            (self.user.starts_with(principal::MARK), ClusterVersion::END_USERS),
-            (table_editor::editor_of(&self.user).is_some(), ClusterVersion::TABLES),
-            (table_edits::split(self).is_some(), ClusterVersion::EDIT_TERMS),
-            (matches!(field, KeyField::Trigger(..)), ClusterVersion::BINDINGS),
-        ];
-        let used = additions.into_iter().filter_map(|(is_used, version)| is_used.then_some(version));
-        used.fold(Handling::of(self).version, Ord::max)
+        match &self.act {
+            Some(Act::Outbox(OutboxStep { step: Some(Step::KeepOccurrence(_)), .. })) => {
+                ClusterVersion::SAFE_DEFAULTS
+            }
+            _ => ClusterVersion::OLDEST,
+        }
     }
 
     /// Whether a user's quota applies to it.
@@ -699,7 +684,6 @@ mod tests {
     use prost::encoding::{WireType, encode_key};
 
     use super::*;
-    use crate::machine::idempotency::key::IdempotencyKey;
 
     #[test]
     fn a_batch_is_read_into_a_list_of_its_exact_size() {
@@ -709,25 +693,6 @@ mod tests {
         let read = Batch::read(encoded.clone()).unwrap();
         assert_eq!((read.operations.capacity(), read), (5, batch));
         assert!(Batch::read(encoded.slice(..6)).is_err());
-    }
-
-    #[test]
-    fn an_operation_needs_the_version_of_its_kind_and_of_each_field() {
-        let command = || Operation::command("{}\0".into());
-        let key = IdempotencyKey { text: "k", fingerprint: Some(blake3::hash(b"call")) };
-        for (operation, version) in [
-            (Operation { user: "ann".into(), ..command() }, 1),
-            (Operation { idempotency_key: "k".into(), ..command() }, 8),
-            (Operation { idempotency_key: key.to_field(), ..command() }, 9),
-            (Operation { user: table_editor::user_for("ann"), ..command() }, 10),
-            (Act::Configure(Settings { outbox_bytes: Some(1), ..Settings::default() }).into(), 8),
-            (VersionAct::Rollback(Rollback::default()).into(), 8),
-            (VersionAct::Rollback(Rollback { tripwire: 1, ..Rollback::default() }).into(), 9),
-            (VersionAct::Rollback(Rollback { tripwire: 1, build: 1, ..Rollback::default() }).into(), 10),
-            (VersionAct::Erase(Box::default()).into(), 10),
-        ] {
-            assert_eq!(operation.needed_version(), ClusterVersion(version), "{operation:?}");
-        }
     }
 
     /// Takes the tags from the source, because a list in this test could be forgotten as well.

@@ -6,7 +6,6 @@ use std::fmt;
 
 use prost::Message;
 
-use crate::id::ClusterVersion;
 use crate::machine::call::limits::WRITE_BYTES_MAX;
 
 /// A machine's settings, or a change to them. In a change `None` keeps a setting, and 0 resets it to its
@@ -397,23 +396,6 @@ impl Setting {
 }
 
 impl Settings {
-    /// The first version of a cluster whose nodes all know these settings.
-    pub fn needed_version(&self) -> ClusterVersion {
-        if self.outbox_bytes.or(self.delivery_attempts).is_some() {
-            ClusterVersion::MESSAGES
-        } else if self.input_fuel.or(self.input_write_bytes).is_some() {
-            ClusterVersion::INPUT_LIMITS
-        } else if self.idempotency_ttl_ms.or(self.idempotency_bytes).is_some() {
-            ClusterVersion::IDEMPOTENCY_KEYS
-        } else if self.state_bytes_max.is_some() {
-            ClusterVersion::IDENTITY
-        } else if self.command_rate.or(self.watches_max).is_some() {
-            ClusterVersion::LIMITS
-        } else {
-            ClusterVersion::FIRST
-        }
-    }
-
     /// Checks that all values of a change are in range.
     ///
     /// # Errors
@@ -465,7 +447,6 @@ mod tests {
                 let mut change = Settings::default();
                 setting.settle(&mut change, value);
                 assert_eq!(change.check().is_ok(), is_valid, "{change}");
-                assert_eq!(change.needed_version(), ClusterVersion(8));
             }
         }
     }

@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::interface::FunctionKind;
 use crate::machine::outcome::Outcome;
 use crate::messages::{Applied, Consistency, QueryResponse};
-use crate::node::Node;
+use crate::node::{Command, Node, Once};
 use crate::proto::v1;
 use crate::trace::{self, TraceContext};
 
@@ -50,11 +50,12 @@ pub(super) async fn apply(
     let in_turn =
         caller.is_stranger().then(|| with_admission(&node, &caller, &machine, &command, rules_revision));
     let sender = in_turn.as_ref().unwrap_or(&node);
-    let applied = match &idempotency_key {
-        // Boxed, so that the futures of all commands stay small.
-        Some(key) => Box::pin(sender.apply_idempotent(&machine, command, key, within)).await,
-        None => sender.apply_explained(&machine, command, numbered.map(Into::into), within).await,
+    let once = match (idempotency_key, numbered) {
+        (Some(key), _) => Once::Key(key),
+        (None, Some(numbered)) => Once::Numbered(numbered.into()),
+        (None, None) => Once::No,
     };
+    let applied = sender.send(&machine, Command { bytes: command, once, trace: within }).await;
     drop(span);
     let (applied, reason) = applied.map_err(redact)?;
     audit::note_outcome(&applied.outcome);

@@ -10,7 +10,7 @@ use tonic::codegen::http::request::Parts;
 use tonic::codegen::http::uri::Authority;
 
 use super::ServiceContext;
-use super::sites::{ANY, addressee, host_of, is_ip_address, parse_host};
+use super::origins::{ANY, addressee, host_of, is_ip_address, parse_host};
 use super::socket::ClientInfo;
 use crate::config::Listen;
 use crate::error::Error;

@@ -9,7 +9,7 @@
 //! # Layout
 //! - `grpc`: the gRPC services; `commands`: the steps of commands and queries that they share with HTTP
 //! - `auth`: checks every request by users and roles; `audit`: writes requests to the audit log
-//! - `sites`: refuses requests of foreign web pages; `proxies`: the addresses of clients behind proxies
+//! - `origins`: refuses requests of foreign web pages; `proxies`: the addresses of clients behind proxies
 //! - `local_clients`: the clients that a node without users serves
 //! - `bodies`: bounds the memory of incomplete requests
 //! - `unsent`: counts the responses that strangers have yet to take
@@ -36,9 +36,9 @@ mod http;
 mod in_flight;
 mod live;
 mod local_clients;
+mod origins;
 mod proxies;
 mod readiness;
-mod sites;
 mod socket;
 mod transport;
 mod unsent;
@@ -66,9 +66,9 @@ use self::ending::UntilStop;
 use self::grpc::health::NodeHealth;
 use self::http::dev_login::DevLogin;
 use self::local_clients::{Hosts, is_loopback};
+use self::origins::{SiteGuard, Sites};
+pub use self::origins::{parse_host, parse_origin};
 use self::proxies::TrustedProxies;
-use self::sites::{SiteGuard, Sites};
-pub use self::sites::{parse_host, parse_origin};
 use self::socket::PortTls;
 use crate::access::Issuer;
 use crate::access::v1::account_server::AccountServer;

@@ -14,7 +14,7 @@ use super::repository::{
 };
 use super::save::{SaveOptions, wanted};
 use super::schedule::{OnEvent, ScheduleEvent};
-use super::{BackupEndpoint, ExportStep, HELD_LOGS_MAX, LOG_BYTES_MAX, PIECE_BYTES};
+use super::{BackupEndpoint, ExportStep, HELD_LOGS_MAX, LOG_BYTES_MAX};
 use crate::error::Error;
 use crate::messages::backup::{Coverage, HoldLogs, LogPosition, Manifest, ReadLog, SavedMachine};
 
@@ -85,7 +85,7 @@ impl<C: BackupEndpoint> Route<'_, C> {
 
 /// Whether the logs of a backup's machines are held together.
 fn has_many_logs(backup: &Manifest) -> bool {
-    backup.machines.len() > POLLED_LOGS_MAX && backup.has_bulk_steps()
+    backup.machines.len() > POLLED_LOGS_MAX
 }
 
 /// The field of a machine's record that operators change, and that its log lacks.
@@ -346,9 +346,7 @@ impl ArchivedLog {
             route.repository.objects.put(&name.object(), encode_segment(&segment, &read.head)).await?;
             (self.last, self.bytes) = (last, self.bytes + segment.encoded_len() as u64);
             end = end.min(read.applied);
-            // Nodes of release 0.2.0 do not send the applied index.
-            let is_done = if end == 0 { segment.encoded_len() < PIECE_BYTES } else { last >= end };
-            if is_done || self.bytes > LOG_BYTES_MAX {
+            if last >= end || self.bytes > LOG_BYTES_MAX {
                 // A deletion of the machine waits for this.
                 route.move_hold(group, last, false).await;
                 break;

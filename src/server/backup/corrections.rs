@@ -8,7 +8,7 @@ use prost::Message;
 
 use super::plan::{MachinePlan, RestorePlan};
 use crate::error::Error;
-use crate::id::{ClusterVersion, Digest};
+use crate::id::Digest;
 use crate::machine::batch::{Act, Batch, HashCheck};
 use crate::messages::backup::{Content, SavedMachine, SavedModule};
 
@@ -139,17 +139,5 @@ impl RestorePlan<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Fails if a cluster of this version would ignore the corrected modules.
-    pub(super) fn check_corrections(&self, cluster_version: u64) -> Result<(), Error> {
-        let needed = ClusterVersion::STAND_INS;
-        if cluster_version >= needed.0 || self.machines.iter().all(|machine| machine.correction.is_none()) {
-            return Ok(());
-        }
-        Err(Error::FailedPrecondition(format!(
-            "--module needs cluster version {needed}, and this cluster has {cluster_version}: upgrade all \
-             nodes and run `statehouse cluster finalize`, or restore with --data-dir"
-        )))
     }
 }

@@ -133,7 +133,7 @@ impl ArchiveReader {
         match (cluster, &found[..]) {
             (_, []) => Err(Error::NotFound(format!(
                 "{location} has no backup of a whole cluster with an archived log: start that cluster's \
-                 nodes with --backup and --archive-log. It needs release 0.4.0 or a later one"
+                 nodes with --backup and --archive-log"
             ))),
             (Some(cluster), _) if found.iter().any(|it| is_related(*it, cluster)) => Ok(cluster),
             (None, _) if found.iter().all(|it| is_related(*it, newest)) => {

@@ -70,8 +70,8 @@ pub use crate::messages::backup_steps::{
 };
 
 use crate::error::Error;
+use crate::id::ClusterVersion;
 use crate::messages::backup::Manifest;
-use crate::time::Clock;
 
 /// The size of the pieces in which data leaves and enters a cluster.
 pub const PIECE_BYTES: usize = 1 << 20;
@@ -106,10 +106,7 @@ pub async fn describe(cluster: &impl BackupEndpoint) -> Result<Manifest, Error> 
 /// The same, with the [deletion mark](cut::Cut::deletion_mark).
 async fn describe_marked(cluster: &impl BackupEndpoint) -> Result<(Manifest, u64), Error> {
     let described = cluster.export(ExportStep::Describe(messages::Describe {})).await?;
-    let mut manifest = described.manifest.unwrap_or_default();
-    // Nodes of release 0.2.0 do not send their clock.
-    if manifest.wall_ms == 0 {
-        manifest.wall_ms = Clock::start().now().wall_ms;
-    }
+    let manifest = described.manifest.unwrap_or_default();
+    ClusterVersion(manifest.cluster_version).check_served().map_err(Error::FailedPrecondition)?;
     Ok((manifest, described.applied))
 }

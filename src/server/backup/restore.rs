@@ -82,7 +82,7 @@ impl RestorePlan<'_> {
     /// Has the machines skip the ids that those of a cluster have received, or adds a warning.
     async fn skip_ids_seen_in(&mut self, cluster: &impl BackupEndpoint) -> Result<(), Error> {
         let present = describe(cluster).await?;
-        if present.machines.is_empty() || ClusterVersion(present.cluster_version) < ClusterVersion::ACCOUNTS {
+        if present.machines.is_empty() {
             return Ok(());
         }
         self.check_fits(&present)?;
@@ -99,7 +99,6 @@ impl RestorePlan<'_> {
     /// Fails unless the machines can be added to a cluster with this description.
     pub fn check_fits(&self, present: &Manifest) -> Result<(), Error> {
         check_version(self.backup.cluster_version, present.cluster_version)?;
-        self.check_corrections(present.cluster_version)?;
         let taken: HashSet<&String> = present.machines.iter().map(|machine| &machine.name).collect();
         let names = self.machines.iter().map(|machine| machine.saved.name.clone());
         let (names, missing): (Vec<String>, Vec<String>) = names.partition(|name| taken.contains(name));

@@ -112,7 +112,7 @@ pub(super) async fn save_for(
 
     let work = async {
         let (mut manifest, deletion_mark) = wanted(cluster, options).await?;
-        prepare_encryption(repository, ClusterVersion(manifest.cluster_version)).await?;
+        repository.objects.store_keys(ClusterVersion(manifest.cluster_version)).await?;
         let mut inventory = repository.inventory().await?;
         let mut warnings = Vec::from_iter(inventory.errors().map(ToString::to_string));
         let newest_ms = inventory.backups.last().map_or(0, |backup| backup.time_ms);
@@ -126,10 +126,8 @@ pub(super) async fn save_for(
 
         let (former_cut, mut cut) = (inventory.cuts.remove(&before.id()), None);
         let former_mark = former_cut.as_ref().map_or(0, |cut| cut.deletion_mark);
-        let has_accounts = ClusterVersion(manifest.cluster_version) >= ClusterVersion::ACCOUNTS;
         // An interim backup keeps earlier states, which it cannot bring to a cut unless they had one.
-        let stores_tails =
-            has_accounts && (former_cut.is_some() || !manifest.interim || !manifest.only.is_empty());
+        let stores_tails = former_cut.is_some() || !manifest.interim || !manifest.only.is_empty();
         let saver = Saver::new(cluster, &manifest, context, chunks, stores_tails, progress);
         if stores_tails {
             let writer = TailWriter::new(&saver, repository, former_cut.unwrap_or_default());
@@ -163,16 +161,6 @@ pub(super) async fn save_for(
         Ok(Summary { manifest, added_bytes: saver.chunks.added_bytes(), warnings })
     };
     locked(&repository.objects, (lock::WRITE, holder), Box::pin(work)).await
-}
-
-/// Stores the location's data key, unless the cluster may still go back to a release that could not restore
-/// an encrypted backup. The caller has the write lock.
-async fn prepare_encryption(repository: &Repository, present: ClusterVersion) -> Result<(), Error> {
-    let needed = ClusterVersion::ENCRYPTED_BACKUPS;
-    if repository.is_encrypted() && present < needed {
-        return Err(Error::FailedPrecondition(needed.missing("encrypted backups", present)));
-    }
-    repository.objects.store_keys(present).await
 }
 
 /// Whether a new backup has the contents of the one before it, and the clock was not set back in between.
@@ -210,7 +198,6 @@ pub(super) struct Saver<'a, C> {
     pub logged_modules: Mutex<BTreeSet<Digest>>,
     progress: OnProgress<'a>,
     chunks: ChunkWriter<'a>,
-    has_bulk_steps: bool,
     /// Held for work on a large machine, which takes megabytes here and a transfer on a node.
     large: tokio::sync::Mutex<()>,
 }
@@ -240,7 +227,6 @@ impl<'a, C: BackupEndpoint> Saver<'a, C> {
             logged_modules: Mutex::default(),
             progress,
             chunks,
-            has_bulk_steps: manifest.has_bulk_steps(),
             large: tokio::sync::Mutex::default(),
         }
     }
@@ -306,10 +292,7 @@ impl<'a, C: BackupEndpoint> Saver<'a, C> {
                 only_small,
             }))
         };
-        let mut opened = StepResponse::default();
-        if self.has_bulk_steps {
-            opened = open(true).await.map_err(SaveError::Read)?;
-        }
+        let mut opened = open(true).await.map_err(SaveError::Read)?;
         let mut _large = None;
         if opened.head.is_empty() {
             _large = Some(self.large.lock().await);

@@ -148,6 +148,8 @@ impl PeerListener {
         self.context.host.admit(node, hello.data_age())?;
         let newest = ClusterVersion::reported(hello.newest_version);
         self.context.host.check_version(node, newest)?;
+        // Not for good, or the nodes of a working cluster would stop when one node is upgraded too far.
+        super::handshake::check_release(node, newest).map_err(RejectReason::Busy)?;
         match purpose {
             Purpose::Link => Ok(Admission::Link),
             Purpose::Bulk => self.file_server.permit().map(Admission::Bulk).map_err(RejectReason::Busy),

@@ -217,6 +217,20 @@ pub(super) enum RejectReason {
     Busy(String),
 }
 
+/// Fails if `node`, which supports versions up to `newest`, is too old to share a cluster with this release.
+pub(super) fn check_release(node: NodeId, newest: ClusterVersion) -> Result<(), String> {
+    if newest >= ClusterVersion::OLDEST {
+        return Ok(());
+    }
+    Err(format!(
+        "node {node} runs a release that is too old for a rolling upgrade to {0}: it supports cluster \
+         versions up to {newest}, and {1} is needed. Upgrade all nodes to release 0.6.0 and run `statehouse \
+         cluster finalize` first, or stop all nodes and start them with release {0}",
+        env!("CARGO_PKG_VERSION"),
+        ClusterVersion::OLDEST
+    ))
+}
+
 impl From<AdmissionError> for RejectReason {
     fn from(why: AdmissionError) -> RejectReason {
         match why {

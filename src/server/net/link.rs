@@ -334,6 +334,9 @@ pub(super) async fn connect(
         let mut socket = Socket::new(stream, PAYLOAD_BYTES_MAX);
         let welcome =
             handshake::greet(&mut socket, &context.me(), &context.advertised, to, purpose, timeout).await?;
+        // Such a node could take a rise of the cluster's version, and would then stop.
+        handshake::check_release(to, ClusterVersion::reported(welcome.newest_version))
+            .map_err(|why| ConnectError::Refused(HandshakeRefusal::Busy(why)))?;
         Ok((socket, welcome))
     };
     let waited_ms = context.config.connect_timeout_ms;

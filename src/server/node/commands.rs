@@ -1,8 +1,6 @@
 //! Sends clients' commands and queries to machines.
-//!
-//! Must never put an idempotency key into the log before all nodes know keys: a replica of an earlier release
-//! would ignore it, and apply a repetition again. The same holds for the fingerprint that goes with a key.
 
+mod counted;
 mod crashes;
 mod lagging;
 mod samples;
@@ -19,6 +17,7 @@ use super::config::NodeConfig;
 use super::lifecycle::Lifecycle;
 use super::local_catalog::LocalCatalog;
 use super::metrics::seconds;
+use super::modules::Modules;
 use super::replica::context::NodeContext;
 use super::replica::machine::{Machine, OpenMachine, QueryExecutor};
 use super::requester::Requester;
@@ -28,11 +27,38 @@ use super::work::{WorkKind, WorkTurn};
 use crate::access::ROOT;
 use crate::catalog::MachineRecord;
 use crate::error::Error;
-use crate::id::ClusterVersion;
 use crate::machine::batch::{Act, Operation, SequenceInfo};
 use crate::machine::idempotency::key::{IdempotencyKey, KEY_BYTES_MAX};
+use crate::machine::triggers::Trigger;
 use crate::messages::{Applied, Consistency, QueryResponse, World};
 use crate::trace::TraceContext;
+
+/// A client's command on its way to a machine.
+pub(crate) struct Command {
+    pub bytes: Bytes,
+    pub once: Once,
+    pub trace: Option<TraceContext>,
+}
+
+/// How a machine recognizes the repetitions of a command.
+pub(crate) enum Once {
+    /// Each repetition is applied again.
+    No,
+    /// By its number in a session.
+    Numbered(SequenceInfo),
+    /// By an idempotency key.
+    Key(String),
+    /// By an idempotency key, and by the fingerprint of a request whose command may change between attempts.
+    FingerprintedKey(String, Box<blake3::Hash>),
+    /// By the event of a hook, or the occurrence of a schedule.
+    Trigger(Trigger),
+}
+
+impl Command {
+    pub fn new(bytes: Bytes, once: Once) -> Command {
+        Command { bytes, once, trace: None }
+    }
+}
 
 /// Checks commands and passes them to the router; runs queries.
 pub(in crate::node) struct Commands {
@@ -41,32 +67,63 @@ pub(in crate::node) struct Commands {
     catalog: Arc<LocalCatalog>,
     lifecycle: Arc<Lifecycle>,
     router: Arc<Router>,
+    modules: Arc<Modules>,
     pub query_samples: QuerySamples,
 }
 
 impl Commands {
-    pub fn new(base: &Base, router: &Arc<Router>) -> Commands {
+    pub fn new(base: &Base, router: &Arc<Router>, modules: &Arc<Modules>) -> Commands {
         Commands {
             config: base.config.clone(),
             context: base.context.clone(),
             catalog: base.catalog.clone(),
             lifecycle: base.lifecycle.clone(),
             router: router.clone(),
+            modules: modules.clone(),
             query_samples: QuerySamples::new(),
         }
     }
 
-    /// Sends a command with its sequence number or its idempotency key, which is empty if there is none.
-    pub async fn send_command(
+    /// Sends a command, and counts it against the limits of a stranger. Also returns why the host ended the
+    /// command, if that is known: a text for people, which is not replicated.
+    pub async fn send(
+        self: &Arc<Self>,
+        requester: &Requester,
+        machine: &str,
+        command: Command,
+    ) -> Result<(Applied, Option<String>), Error> {
+        if requester.has_allowance() {
+            return self.send_counted(requester, machine, command).await;
+        }
+        self.propose(requester, machine, command).await
+    }
+
+    async fn propose(
         &self,
         requester: &Requester,
         machine: &str,
-        command: Bytes,
-        (numbered, idempotency_key): (Option<SequenceInfo>, &str),
-        trace: Option<TraceContext>,
+        Command { bytes: command, once, trace }: Command,
     ) -> Result<(Applied, Option<String>), Error> {
+        // First, because the catalog of a node that is starting may be behind.
         let found = self.router.find_ready(machine).await?;
-        numbered.as_ref().map_or(Ok(()), check_sequence)?;
+        let (numbered, idempotency_key) = match once {
+            Once::No => (None, String::new()),
+            Once::Numbered(numbered) => {
+                check_sequence(&numbered)?;
+                (Some(numbered), String::new())
+            }
+            Once::Key(text) => {
+                // Boxed, so that the futures of all commands stay small.
+                let fingerprint = Box::pin(self.modules.fingerprint(machine, &command)).await?;
+                (None, self.key_field(requester, IdempotencyKey { text: &text, fingerprint }, &command)?)
+            }
+            Once::FingerprintedKey(text, fingerprint) => {
+                let key = IdempotencyKey { text: &text, fingerprint: Some(*fingerprint) };
+                (None, self.key_field(requester, key, &command)?)
+            }
+            Once::Trigger(trigger) => (None, trigger.to_field()),
+        };
+
         let bytes_max = self.config.limits.command_bytes_max as usize;
         if command.len() > bytes_max {
             return Err(Error::TooLarge(format!(
@@ -75,6 +132,7 @@ impl Commands {
                 command.len()
             )));
         }
+
         self.context.metrics.commands.inc();
         if let Err(why) = found.serving()
             && (self.context.net.is_none()
@@ -83,11 +141,13 @@ impl Commands {
         {
             return Err(why);
         }
+
         let (group, mut operation) = (found.record.group(), Operation::command(command));
         operation.numbered = numbered;
-        operation.idempotency_key = idempotency_key.to_owned();
+        operation.idempotency_key = idempotency_key;
         operation.trace = trace.map(TraceContext::to_bytes).unwrap_or_default();
         self.router.set_user(requester, group, &mut operation);
+
         let clock = self.context.clock;
         let begun_ns = clock.elapsed_ns();
         let result = match (requester.account(&self.context.work), &operation.act) {
@@ -100,25 +160,16 @@ impl Commands {
         result.map(|OutcomeWithReason { applied, reason }| (applied, reason))
     }
 
-    /// Sends a command with an idempotency key.
-    pub async fn apply_idempotent(
+    /// Checks an idempotency key, and packs it as the log has it.
+    fn key_field(
         &self,
         requester: &Requester,
-        machine: &str,
-        command: Bytes,
-        mut key: IdempotencyKey<'_>,
-        trace: Option<TraceContext>,
-    ) -> Result<(Applied, Option<String>), Error> {
+        key: IdempotencyKey,
+        command: &Bytes,
+    ) -> Result<String, Error> {
         check_key(key.text)?;
-        // The catalog of a node that is starting may be behind, so the machine is found first.
-        self.router.find_ready(machine).await?;
-        self.catalog.check_version(ClusterVersion::IDEMPOTENCY_KEYS, "idempotency keys").await?;
-        if self.catalog.load().version() < ClusterVersion::STABLE_KEYS {
-            key.fingerprint = None;
-        }
         let mark = requester.claims_mark(&self.catalog);
-        let field = mark.map_or_else(|| key.to_field(), |mark| mark.to_field(key, &command));
-        self.send_command(requester, machine, command, (None, &field), trace).await
+        Ok(mark.map_or_else(|| key.to_field(), |mark| mark.to_field(key, command)))
     }
 
     /// Reads the outcome that a machine has stored for a sequence number or, without one, for a key.

@@ -96,6 +96,7 @@ pub(crate) use self::balancer::{BalanceReport, MoveReport};
 pub use self::cluster::founding;
 pub use self::cluster::join::retry_until_available;
 pub(crate) use self::cluster_clock::ClusterClock;
+pub(crate) use self::commands::{Command, Once};
 pub use self::facade::Node;
 pub(crate) use self::following::StandbyReport;
 pub(crate) use self::live::{

@@ -94,7 +94,7 @@ impl NodeParts {
         base.context.cluster_clock.note_logged(found.last_time());
         let router = Arc::new(Router::new(&base));
         let modules = Arc::new(Modules::new(&base, &router));
-        let commands = Arc::new(Commands::new(&base, &router));
+        let commands = Arc::new(Commands::new(&base, &router, &modules));
         let machines = Arc::new(Machines::new(&base, &router, &modules));
         let leases = Arc::new(Leases::new(&base, &router));
         let consistency = Arc::new(ConsistencyChecker::new(&base, &router, &modules));

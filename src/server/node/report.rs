@@ -111,8 +111,6 @@ impl Reports {
         let wall_ms = || self.context.clock.now().wall_ms;
         let sent_ms = wall_ms();
         match self.ask_for_report(node, RpcMethod::Report(())).await? {
-            // Earlier releases do not report their clock.
-            RpcResult::Report(report) if report.clock_ms == 0 => Ok(report),
             RpcResult::Report(report) => {
                 // The other node read its clock at some time between the request and the response.
                 let nearest_ms = report.clock_ms.max(sent_ms).min(wall_ms());

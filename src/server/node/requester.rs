@@ -47,10 +47,6 @@ impl Requester {
 
     /// The user of a request that another node has checked and counted.
     pub fn forwarded(user: Arc<str>) -> Requester {
-        // A node of release 0.3.0 does not know that this name is reserved.
-        if user.starts_with(table_editor::USER) {
-            return Requester::user(user);
-        }
         Requester { user: Some(user), allowance: None, admission: None }
     }
 

@@ -27,7 +27,7 @@ pub(crate) use self::claims::CHOSEN_CLAIMS;
 pub use self::condition::ClaimCondition;
 pub(crate) use self::discovery::Discovery;
 pub use self::keys::parse_key_set;
-pub(crate) use self::names::{TENANT_CLAIMS, check_tenant_of, has_tenant_claim};
+pub(crate) use self::names::check_tenant_of;
 pub use self::sample::SampleUser;
 pub use self::token::EndUser;
 pub(crate) use self::token::{UnverifiedToken, is_foreign};

@@ -8,10 +8,6 @@ use serde_json::Value;
 use super::claims::find;
 use super::{ClaimCondition, lacks, quoted, trust};
 use crate::access::{DEVELOPMENT_ISSUER, Issuer, NAME_BYTES_MAX, check_name};
-use crate::id::ClusterVersion;
-
-/// From this version on, a user claim can name a tenant, and the tokens of Firebase's tenants need that.
-pub(crate) const TENANT_CLAIMS: ClusterVersion = ClusterVersion(11);
 
 /// All tenants of a Firebase project have the same URL and audience. The project's own users lack this claim.
 const FIREBASE_TENANT: &str = "firebase.tenant";
@@ -104,11 +100,6 @@ pub(super) fn user_name(all: &Value, issuer: &Issuer) -> Result<String, String> 
 
 fn tenant_claim(issuer: &Issuer) -> Option<&str> {
     UserClaim::parse(issuer.user_claim()).ok()?.tenant
-}
-
-/// Whether an issuer needs the cluster version [`TENANT_CLAIMS`].
-pub(crate) fn has_tenant_claim(issuer: &Issuer) -> bool {
-    tenant_claim(issuer).is_some()
 }
 
 /// The tenant of Firebase to which an issuer's requirements confine it.

@@ -41,7 +41,7 @@ pub async fn withdraw_others(
         return Ok(());
     }
     let has_left = |line: String| former.lines().any(|it| it == line) && !lines.contains(&line);
-    for destination in client.destinations().await? {
+    for (_, destination) in client.destinations().await? {
         if has_left(format!("destination {}", destination.name)) {
             client.remove_destination(&destination.name).await?;
         }

@@ -141,7 +141,7 @@ impl<'a> DevSession<'a> {
         }
         // Without the user's token, which is for another cluster.
         let (client, access) = (Client::new([address.to_string()])?, &self.application.access);
-        let mut others = client.applications().await?.unwrap_or_default();
+        let mut others = client.applications().await?;
         others
             .applications
             .retain(|it| !it.names(PartKind::Machine).any(|name| self.application.has_machine(name)));

@@ -65,7 +65,6 @@ impl CheckedRow {
 pub struct CheckedFile {
     pub rows: u64,
     pub spool: MessageSpool<CheckedRow>,
-    pub last: Option<CheckedRow>,
     /// The greatest id that the file uses.
     pub last_id: u64,
     /// The most bytes of rows in a command.
@@ -169,7 +168,7 @@ impl<'a> FileCheck<'a> {
         let (repeats, spool) = (RepeatFinder::new()?, MessageSpool::new()?);
         let may_replace =
             (command.update || command.replace) && !command.dry_run && command.shape.first_id.is_none();
-        let snapshot = match may_replace && status.rows > 0 && (remote.has_edit_terms || !is_hidden) {
+        let snapshot = match may_replace && status.rows > 0 {
             true => remote.client.open_table_snapshot(machine, is_hidden).await?.snapshot,
             false => None,
         };
@@ -191,7 +190,7 @@ impl<'a> FileCheck<'a> {
             snapshot,
             repeats,
             faults: Faults::default(),
-            file: CheckedFile { rows: 0, spool, last: None, last_id: 0, batch_bytes_max },
+            file: CheckedFile { rows: 0, spool, last_id: 0, batch_bytes_max },
         })
     }
 
@@ -243,12 +242,6 @@ impl<'a> FileCheck<'a> {
         let remedy = "add --last-id 0 to let ids be used again";
         if !has_ids(table) || table.key.canonical(&id.to_string()).is_err() {
             return Err(format!("the last used id, {id}, is no key of the type {}: {remedy}", table.key));
-        }
-        if !self.remote.has_edit_terms {
-            return Err(format!(
-                "reserving the ids up to {id} needs cluster version 10: upgrade all nodes and run \
-                 `statehouse cluster finalize`, or {remedy}"
-            ));
         }
         self.file.last_id = id;
         Ok(())
@@ -354,7 +347,6 @@ impl<'a> FileCheck<'a> {
             }
             self.file.spool.push(&row)?;
             self.file.last_id = self.file.last_id.max(id_of(table, &row.pair.key));
-            self.file.last = Some(row);
         }
         Ok(())
     }

@@ -153,8 +153,7 @@ impl ImportTable {
                 format_args!("rows checked: {}; nothing was written", checked.rows),
             );
         }
-        let WriteResponse { added, changed, unchanged, .. } =
-            send::send(global, &remote, checked, self.shape.first_id.is_some()).await?;
+        let WriteResponse { added, changed, unchanged, .. } = send::send(global, &remote, checked).await?;
         global.print(
             json!({ "added": added, "changed": changed, "unchanged": unchanged }),
             format_args!("rows imported: {added} added, {changed} changed, {unchanged} unchanged"),

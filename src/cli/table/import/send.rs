@@ -45,12 +45,9 @@ pub(super) async fn send(
     global: &Global,
     remote: &RemoteTable,
     file: CheckedFile,
-    is_numbered: bool,
 ) -> anyhow::Result<WriteResponse> {
-    let CheckedFile { rows, spool, last, last_id, batch_bytes_max } = file;
-    // Before cluster version 10, only a row reserves its id.
-    let first = last.filter(|_| is_numbered && !remote.has_edit_terms);
-    let ordered = first.map(Ok).into_iter().chain(spool.read()?).take(rows as usize);
+    let CheckedFile { rows, spool, last_id, batch_bytes_max } = file;
+    let ordered = spool.read()?;
     let mut sender = BatchSender {
         global,
         remote,
@@ -88,7 +85,7 @@ impl BatchSender<'_> {
         mut rows: impl Iterator<Item = io::Result<CheckedRow>>,
     ) -> anyhow::Result<()> {
         let (remote, mut meter) = (self.remote, ProgressMeter::start());
-        if last_id > 0 && remote.has_edit_terms {
+        if last_id > 0 {
             // From now on, the machine generates no id in the file's range.
             accepted(remote.client.put_rows(WriteRequest { last_id, ..self.request(&[]) }).await?)?;
         }
@@ -98,9 +95,7 @@ impl BatchSender<'_> {
                 && let Some(row) = self.waiting.pop_front().map(Ok).or_else(|| rows.next()).transpose()?
             {
                 bytes += row.bytes();
-                let is_other_kind =
-                    |first: &CheckedRow| !remote.has_edit_terms && first.is_new() != row.is_new();
-                if batch.first().is_some_and(|first| bytes > self.batch_bytes_max || is_other_kind(first)) {
+                if !batch.is_empty() && bytes > self.batch_bytes_max {
                     self.waiting.push_front(row);
                     break;
                 }
@@ -121,7 +116,7 @@ impl BatchSender<'_> {
         let expected = batch.iter().all(CheckedRow::is_new).then(Bytes::new);
         let mut request =
             self.remote.put_request(batch.iter().map(|row| row.pair.clone()).collect(), expected);
-        if request.expected.is_none() && self.remote.has_edit_terms {
+        if request.expected.is_none() {
             let digests = (0..).zip(batch).filter_map(|(at, row)| Some((at, row.stored_digest.clone()?)));
             request.conditions =
                 digests.map(|(row, digest)| ExpectedRow { row, digest: digest.into() }).collect();

@@ -51,11 +51,6 @@ pub struct RequestRules {
 }
 
 impl RequestRules {
-    pub fn needs_version_11(&self) -> bool {
-        let has_range = self.allow_headers.iter().any(|name| name.eq_ignore_ascii_case("range"));
-        self.idempotency_keys.is_some() || self.encoded_slashes || has_range
-    }
-
     /// Whether requests with this method are sent at most once.
     pub fn sends_once(&self, method: &str) -> bool {
         self.idempotency_keys != Some(true) && UNREPEATABLE_METHODS.contains(&method)

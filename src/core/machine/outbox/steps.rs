@@ -76,26 +76,6 @@ pub enum Step {
     KeepOccurrence(Box<FailedOccurrence>),
 }
 
-impl OutboxStep {
-    /// The first cluster version that has this step.
-    pub(in crate::machine) fn needed_version(&self) -> ClusterVersion {
-        let of_step = self.step.as_ref().map_or(ClusterVersion::MESSAGES, |step| match step {
-            Step::KeepOccurrence(_) => ClusterVersion::SAFE_DEFAULTS,
-            Step::Claim(_) => ClusterVersion::SINGLE_ATTEMPTS,
-            Step::Postpone(it) if it.claim != 0 || it.response.is_some() => ClusterVersion::SINGLE_ATTEMPTS,
-            Step::Fire(_)
-            | Step::Settle(_)
-            | Step::Postpone(_)
-            | Step::Pause(_)
-            | Step::Retry(_)
-            | Step::Drop(_)
-            | Step::Fork(()) => ClusterVersion::MESSAGES,
-            Step::SkipIds(_) => ClusterVersion::ACCOUNTS,
-        });
-        if self.owners.is_empty() { of_step } else { of_step.max(ClusterVersion::DEFERRED_LIMITS) }
-    }
-}
-
 impl From<Step> for Operation {
     fn from(step: Step) -> Operation {
         Act::Outbox(OutboxStep { step: Some(step), owners: Vec::new() }).into()

@@ -26,7 +26,6 @@ use prost::Message;
 use self::hazard::{DataKind, Effect, Evidence, Hazard, Test};
 pub use self::indexes::{check_imported_indexes, index_builds};
 use super::Description;
-use crate::id::ClusterVersion;
 use crate::interface::{self, Interface};
 use crate::machine::versions::WritePattern;
 
@@ -133,15 +132,14 @@ impl SchemaChange {
     }
 
     /// The writes that outdate a search of the data.
-    pub fn write_patterns(&self, version: ClusterVersion) -> Vec<WritePattern> {
+    pub fn write_patterns(&self) -> Vec<WritePattern> {
         // A failed entry that is retried moves to a part of the outbox that was already searched.
         let may_appear = |hazard: &&Hazard| match hazard.kind {
             DataKind::Rows { .. } => hazard.evidence == Evidence::Written,
             DataKind::Calls(_) => !self.is_first_description(),
         };
-        let pattern =
-            if version >= ClusterVersion::TESTED_WRITES { Hazard::precise_pattern } else { Hazard::pattern };
-        let mut patterns = Vec::from_iter(self.hazards.iter().filter(may_appear).map(pattern));
+        let mut patterns =
+            Vec::from_iter(self.hazards.iter().filter(may_appear).map(Hazard::precise_pattern));
         patterns.dedup();
         if patterns.iter().map(Message::encoded_len).sum::<usize>() > PATTERN_BYTES_MAX {
             return [None, Some(Vec::new())]

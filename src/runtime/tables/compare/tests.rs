@@ -158,7 +158,7 @@ fn typed(key: &str, ty: &str) -> Schema {
 /// Whether the search finds a row. Asserts that the tripwire agrees.
 fn is_harmed(old: &Schema, new: &Schema, key: Vec<u8>, value: &str) -> bool {
     let row = format!(r"v2:{{'n':'\'x\':[,\\','x':{value}}}").replace('\'', "\"");
-    let patterns = SchemaChange::new(old, new, Switch::Upgrade).write_patterns(ClusterVersion::NEWEST);
+    let patterns = SchemaChange::new(old, new, Switch::Upgrade).write_patterns();
     let trips = patterns.iter().any(|pattern| pattern.matches(Some(&key), row.as_bytes()));
     let mut view = MemoryView::default();
     view.put(Table::Store, key, Some(row.into()));
@@ -221,7 +221,7 @@ fn a_tripwire_tests_the_arguments_of_timers() {
     let task =
         |ty| schema(&format!("'tasks':[{{'name':'close','parameters':[{{'name':'id','type':'{ty}'}}]}}]"));
     let change = SchemaChange::new(&task("u32"), &task("u8"), Switch::Guard);
-    let patterns = change.write_patterns(ClusterVersion::NEWEST);
+    let patterns = change.write_patterns();
     let calls = [r#"{"close":{"id":255}}"#, r#"{"open":{"close":256}}"#, r#"{"close":{"id":256}}"#];
     let trips = calls.map(|call| patterns.iter().any(|pattern| pattern.matches(None, call.as_bytes())));
     assert_eq!(trips, [false, false, true]);

@@ -143,15 +143,6 @@ fn a_guest_that_exits_ends_its_call_and_the_next_has_a_fresh_instance() {
 }
 
 #[test]
-fn these_features_need_their_cluster_version() {
-    let version = |component: &[u8]| {
-        inspect(component, &Limits::default(), &Compiler::InProcess).unwrap().needed_version().0
-    };
-    let in_code_only = stored(&guest_text("", "(drop (ref.i31 (i32.const 1))) (call $ok)", "(call $ok)"));
-    assert_eq!([version(&with_heap(COUNT)), version(&in_code_only), version(KV)], [11, 11, 1]);
-}
-
-#[test]
 fn refusals_name_the_reason_and_the_remedy() {
     let refusal = |component: &[u8]| {
         inspect(component, &Limits::default(), &Compiler::InProcess).unwrap_err().to_string()

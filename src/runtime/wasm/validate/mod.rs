@@ -22,7 +22,6 @@ use std::borrow::Cow;
 
 use super::compile::{CompileError, Compiler};
 use super::{OPTIONAL_IMPORTS, OptionalImport};
-use crate::id::ClusterVersion;
 use crate::interface::{Interface, section};
 use crate::machine::guest::World;
 use crate::tables::{self, Description};
@@ -63,17 +62,6 @@ pub struct Inspected<'a> {
 }
 
 impl Inspected<'_> {
-    /// The first version of a cluster whose nodes all provide its imports and features.
-    pub fn needed_version(&self) -> ClusterVersion {
-        let of_imports = self.newest_import().map_or(ClusterVersion::FIRST, |import| import.since);
-        if self.is_program_or_has_heap() { of_imports.max(ClusterVersion::PROGRAMS) } else { of_imports }
-    }
-
-    /// Whether it imports `process`, or uses WasmGC or exceptions.
-    pub fn is_program_or_has_heap(&self) -> bool {
-        has_import(&self.imports, "process") || super::heap::uses_features(&self.component)
-    }
-
     /// The optional import that needs the highest cluster version, if the module has any.
     pub fn newest_import(&self) -> Option<&'static OptionalImport> {
         let is_imported = |import: &&OptionalImport| has_import(&self.imports, import.name);

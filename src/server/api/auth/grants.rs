@@ -12,14 +12,10 @@ use crate::node::Node;
 pub(super) async fn check(node: &Node, change: &GrantChange) -> Result<(), Error> {
     for grant in &change.add {
         grant.check().map_err(Error::Invalid)?;
-        if grant.function().is_some() {
-            node.check_call_version().await?;
-        }
         if grant.machine.is_empty() {
             continue;
         }
         catalog::check_pattern(&grant.machine).map_err(Error::Invalid)?;
-        node.check_environment(&grant.machine).await?;
         if !environment::is_wildcard(&grant.machine) {
             match obstacle(node, grant).await {
                 Ok(None) | Err(Error::NotFound(_)) => {}

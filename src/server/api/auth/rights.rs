@@ -135,14 +135,7 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
         "statehouse.calls.v1.Calls",
         &[(Need::OfMachine, &[], &["ReadLog", "GetFigures"]), (MONITOR, &[], &["ListHeaviestUsers"])],
     ),
-    (
-        "statehouse.v1.Destinations",
-        &[(
-            ADMINISTER,
-            &["Set", "SetWithRules", "Rotate", "Remove"],
-            &["Compare", "CompareWithRules", "List", "ListWithRules"],
-        )],
-    ),
+    ("statehouse.v1.Destinations", &[(ADMINISTER, &["Rotate", "Remove"], &[])]),
     ("statehouse.destinations.v1.DestinationSetup", &[(ADMINISTER, &["Set"], &["Compare", "List"])]),
     (
         "statehouse.v1.Backups",

@@ -8,7 +8,6 @@ use tonic::codegen::http::{HeaderMap, header};
 use super::{Caller, Refusal, token};
 use crate::access::{DEVELOPMENT_ISSUER, StrangerLimits, User};
 use crate::error::Error;
-use crate::id::ClusterVersion;
 use crate::machine::environment;
 use crate::node::{Node, Stranger};
 use crate::oidc::{self, EndUser};
@@ -47,12 +46,6 @@ impl Caller {
     pub(super) fn end_user(node: &Node, token: &str) -> Result<Caller, Refusal> {
         check_started(node)?;
         let user = node.verify_token(token).map_err(Refusal::Invalid)?;
-        // The login for development is ready before the version of a new cluster has risen.
-        if node.catalog_version() < ClusterVersion::END_USERS {
-            return Err(Refusal::Starting(
-                "the node is starting: its cluster version is about to rise".into(),
-            ));
-        }
         Ok(Caller::EndUser(user))
     }
 

@@ -6,7 +6,7 @@ use axum::http::request::Parts;
 use tonic::{Code, Status};
 
 use crate::api::local_clients::{self, Protocol};
-use crate::api::sites::{header_text, is_same_origin};
+use crate::api::origins::{header_text, is_same_origin};
 use crate::api::socket::ClientInfo;
 use crate::api::{ServiceContext, refused};
 use crate::error::Error;

@@ -21,7 +21,7 @@ use super::methods::{Methods, split};
 use super::raw::RawServer;
 use super::watch::WatchService;
 use super::{require_leader, status};
-use crate::api::sites::is_grpc;
+use crate::api::origins::is_grpc;
 use crate::api::{audit, auth};
 
 /// All services of the etcd API, with fast paths to the most frequent ones.

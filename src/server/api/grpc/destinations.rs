@@ -93,11 +93,11 @@ impl GrpcServices {
 #[tonic::async_trait]
 impl DestinationSetup for GrpcServices {
     async fn set(&self, request: Request<DestinationWithOptions>) -> Changed {
-        self.store(requested_with_options(request.into_inner())).await
+        self.store(requested(request.into_inner())).await
     }
 
     async fn compare(&self, request: Request<DestinationWithOptions>) -> Compared {
-        self.differences(requested_with_options(request.into_inner())).await
+        self.differences(requested(request.into_inner())).await
     }
 
     async fn list(&self, request: Request<v1::ListDestinationsRequest>) -> GrpcResult<DestinationPage> {
@@ -107,22 +107,6 @@ impl DestinationSetup for GrpcServices {
 
 #[tonic::async_trait]
 impl Destinations for GrpcServices {
-    async fn set(&self, request: Request<v1::SetDestinationRequest>) -> Changed {
-        self.store(requested(request.into_inner())).await
-    }
-
-    async fn set_with_rules(&self, request: Request<v1::DestinationWithRules>) -> Changed {
-        self.store(requested_with_rules(request.into_inner())).await
-    }
-
-    async fn compare(&self, request: Request<v1::SetDestinationRequest>) -> Compared {
-        self.differences(requested(request.into_inner())).await
-    }
-
-    async fn compare_with_rules(&self, request: Request<v1::DestinationWithRules>) -> Compared {
-        self.differences(requested_with_rules(request.into_inner())).await
-    }
-
     async fn rotate(&self, request: Request<v1::RotateDestinationRequest>) -> Changed {
         let v1::RotateDestinationRequest { name, secret, finish } = request.into_inner();
         note_action(if finish { "remove the older secret of" } else { "add a secret to" }, &name);
@@ -137,58 +121,34 @@ impl Destinations for GrpcServices {
         note_action("remove", &name);
         changed(self.0.node.remove_destination(&name).await)
     }
-
-    async fn list(
-        &self,
-        request: Request<v1::ListDestinationsRequest>,
-    ) -> GrpcResult<v1::ListDestinationsResponse> {
-        Ok(self.list_with_rules(request).await?.map(|listed| listed.page.unwrap_or_default()))
-    }
-
-    async fn list_with_rules(
-        &self,
-        request: Request<v1::ListDestinationsRequest>,
-    ) -> GrpcResult<v1::ListWithRulesResponse> {
-        let DestinationPage { page, options } = self.destination_page(request.into_inner()).await?;
-        let listed = page.iter().flat_map(|page| &page.destinations).zip(options);
-        let rules =
-            listed.filter_map(|(it, options)| Some((it.name.clone(), options.rules?.into()))).collect();
-        Ok(Response::new(v1::ListWithRulesResponse { page, rules }))
-    }
 }
 
 /// The destination of a request, and whether an existing one keeps its secrets.
-fn requested(request: v1::SetDestinationRequest) -> (Destination, bool) {
+fn requested(request: DestinationWithOptions) -> (Destination, bool) {
+    let DestinationOptions { rules, masking, oauth } = request.options.unwrap_or_default();
     let v1::SetDestinationRequest { name, url, machines, headers, secret, keep_secrets, timeout_ms } =
-        request;
+        request.destination.unwrap_or_default();
+    let ignores_keys = rules.as_ref().is_some_and(|rules| rules.idempotency_keys == Some(false));
+    let timeout_ms = match timeout_ms {
+        0 if ignores_keys => SINGLE_TIMEOUT_MS,
+        0 => TIMEOUT_MS,
+        given => given,
+    };
+
     let header = |v1::DestinationHeader { name, value }| Header { name, value };
     let destination = Destination {
         name,
         url,
-        secrets: vec![secret.into()],
+        secrets: if secret.is_empty() { Vec::new() } else { vec![secret.into()] },
         headers: headers.into_iter().map(header).collect(),
         machines,
-        timeout_ms: if timeout_ms == 0 { TIMEOUT_MS } else { timeout_ms },
+        timeout_ms,
+        rules,
+        masking: Some(masking.unwrap_or_default()),
+        oauth,
         ..Destination::default()
     };
     (destination, keep_secrets)
-}
-
-fn requested_with_rules(request: v1::DestinationWithRules) -> (Destination, bool) {
-    let (mut destination, keep_secrets) = requested(request.destination.unwrap_or_default());
-    destination.secrets.retain(|secret| !secret.is_empty());
-    (Destination { rules: request.rules.map(Into::into), ..destination }, keep_secrets)
-}
-
-fn requested_with_options(request: DestinationWithOptions) -> (Destination, bool) {
-    let DestinationOptions { rules, masking, oauth } = request.options.unwrap_or_default();
-    let mut given = request.destination.unwrap_or_default();
-    if given.timeout_ms == 0 && rules.as_ref().is_some_and(|rules| rules.idempotency_keys == Some(false)) {
-        given.timeout_ms = SINGLE_TIMEOUT_MS;
-    }
-    let (mut destination, keep_secrets) = requested(given);
-    destination.secrets.retain(|secret| !secret.is_empty());
-    (Destination { rules, masking: Some(masking.unwrap_or_default()), oauth, ..destination }, keep_secrets)
 }
 
 /// Notes a request in the audit log. An invalid name is left out, because it may be a URL in the wrong place.

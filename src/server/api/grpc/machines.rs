@@ -181,7 +181,6 @@ impl Machines for GrpcServices {
             moved_timers: effects.moved_timers,
             kept_timers: effects.kept_timers,
             leases: effects.leases,
-            drops_kept_state: effects.drops_kept_state,
         }))
     }
 

@@ -5,7 +5,6 @@ use tonic::{Request, Response, Status};
 use crate::access::Right;
 use crate::api::auth::Caller;
 use crate::api::{GrpcResult, GrpcServices, audit, refused};
-use crate::id::ClusterVersion;
 use crate::node::{TableWrite, TablesAnswer, TablesQuery};
 use crate::proto::tables::tables_server::Tables;
 use crate::proto::tables::{
@@ -24,8 +23,7 @@ impl GrpcServices {
             TablesQuery::Open(request) => !request.keys_only,
             TablesQuery::List(_) | TablesQuery::Close(_) => false,
         };
-        // A replica of an earlier release would ignore `keys_only`.
-        if shows_rows || node.catalog_version() < ClusterVersion::EDIT_TERMS {
+        if shows_rows {
             caller.check(node, Right::Query, query.target().0)?;
         }
         node.read_tables(query).await.map_err(refused)

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use super::{Backups, step_response};
 use crate::backup::{DELETION_WAIT, ExportStep};
 use crate::error::Error;
-use crate::id::{ClusterVersion, GroupId, NodeId};
+use crate::id::{GroupId, NodeId};
 use crate::messages::Consistency;
 use crate::messages::backup::{ExportRequest, StepResponse};
 use crate::node::rpc::RpcMethod;
@@ -27,8 +27,7 @@ impl Backups {
     /// reading. That archiver gets the time to go on at another replica.
     pub async fn await_archive(&self, group: GroupId) {
         let catalog = self.catalog.load_full();
-        let Some(record) = catalog.machine_of(group).filter(|_| catalog.version() >= ClusterVersion::BACKUPS)
-        else {
+        let Some(record) = catalog.machine_of(group) else {
             return;
         };
         let (clock, mut first_end) = (Clock::start(), None);
@@ -48,7 +47,7 @@ impl Backups {
         }
     }
 
-    /// Returns an empty response if the node gives none. Nodes of release 0.2.0 refuse the step.
+    /// Returns an empty response if the node gives none.
     async fn await_archive_at(&self, node: NodeId, group: GroupId) -> StepResponse {
         if node == self.id {
             return self.await_archive_here(group).await.unwrap_or_default();

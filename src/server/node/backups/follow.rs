@@ -119,7 +119,6 @@ impl Backups {
     }
 
     async fn check_unused(&self) -> Result<(), Error> {
-        self.catalog.check_version(ClusterVersion::STANDBYS, "standbys").await?;
         let catalog = self.catalog.load();
         if catalog.nodes.len() == 1 && catalog.modules.is_empty() && catalog.rules.users.is_empty() {
             return Ok(());

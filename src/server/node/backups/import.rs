@@ -177,7 +177,6 @@ impl Backups {
             .module
             .filter(|_| applied_state.index > Index(0))
             .ok_or_else(|| malformed("it has no module"))?;
-        self.catalog.check_version(applied_state.settings.needed_version(), "the machine's settings").await?;
         let world = self.modules.find_module(module).await?.world;
         self.check_correction(&saved.name, world, &options).await?;
         let kind = if world == World::Resident { Kind::Resident } else { Kind::Stored };
@@ -245,13 +244,10 @@ impl Backups {
         self.write_log(self.end_history(header.group, log, replica, mark))
     }
 
-    /// The batch that marks the fork of a restored machine, under the rules that all nodes support.
+    /// The batch that marks the fork of a restored machine.
     fn fork(&self) -> Batch {
         let (catalog, now_ms) = (self.catalog.load(), self.context.cluster_clock.wall_ms());
-        match catalog.version() >= ClusterVersion::OWNERS {
-            true => Batch::compacting_fork(now_ms, kv_modules(&catalog)),
-            false => Batch::fork(now_ms),
-        }
+        Batch::compacting_fork(now_ms, kv_modules(&catalog))
     }
 
     /// The batch that follows the history of a restored machine: it marks the fork, and pauses the outbox.
@@ -265,7 +261,7 @@ impl Backups {
         // The pause creates a missing outbox. Its ids must then skip those that imported rows may contain.
         batch.operations.push(Step::Pause(true).into());
         batch.operations.extend(keep_history.then(|| Step::Fork(()).into()));
-        if seen.last > 0 && self.catalog.load().version() >= ClusterVersion::ACCOUNTS {
+        if seen.last > 0 {
             batch.operations.push(Step::SkipIds(seen.last).into());
         }
         Some(batch)
@@ -450,8 +446,6 @@ impl Backups {
     /// Adds a destination with its secrets, unless the cluster has one of that name.
     async fn import_destination(&self, requester: &Requester, record: Bytes) -> Result<(), Error> {
         let destination = Destination::decode(record).map_err(malformed)?;
-        let (version, feature) = destination.needed_version();
-        self.catalog.check_version(version, feature).await?;
         self.router.confirm_catalog().await?;
         if self.catalog.load().destinations.contains_key(destination.name.as_str()) {
             let text =
@@ -491,8 +485,9 @@ impl Backups {
                 .await?;
         }
         for command in commands {
-            if let Some(BindingAction::Set(binding)) = BindingAction::of_command(&command) {
-                let (version, feature) = binding.needed_version();
+            if let Some(BindingAction::Set(binding)) = BindingAction::of_command(&command)
+                && let Some((version, feature)) = binding.needed_version()
+            {
                 self.catalog.check_version(version, feature).await?;
             }
             self.router.command_catalog(requester, command).await?;

@@ -151,7 +151,6 @@ impl Backups {
     /// Takes a step of a backup, here or on the node that has the data.
     pub async fn export(self: &Arc<Self>, step: ExportStep) -> Result<StepResponse, Error> {
         self.lifecycle.ready()?;
-        self.catalog.check_version(ClusterVersion::BACKUPS, "backups").await?;
         let forwarded = || RpcMethod::Export(ExportRequest { step: Some(step.clone()) });
         let group = match &step {
             ExportStep::Read(cursor) if cursor.node != self.id.0 => {
@@ -197,7 +196,6 @@ impl Backups {
         step: ImportStep,
     ) -> Result<StepResponse, Error> {
         self.lifecycle.ready()?;
-        self.catalog.check_version(ClusterVersion::BACKUPS, "restores").await?;
         match step {
             ImportStep::Write(Piece { cursor: Some(cursor), .. })
             | ImportStep::Finish(cursor)

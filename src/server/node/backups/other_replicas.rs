@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::{Backups, step_response};
 use crate::backup::ExportStep;
-use crate::id::{ClusterVersion, GroupId, NodeId};
+use crate::id::{GroupId, NodeId};
 use crate::messages::backup::{ExportRequest, ReadLog, StepResponse};
 use crate::node::rpc::RpcMethod;
 
@@ -43,10 +43,10 @@ impl Backups {
         None
     }
 
-    /// The other nodes with a replica of a group. Those of release 0.2.0 keep one hold for all archivers.
+    /// The other nodes with a replica of a group.
     fn other_replicas(&self, group: GroupId) -> Vec<NodeId> {
         let catalog = self.catalog.load();
-        let record = catalog.machine_of(group).filter(|_| catalog.version() > ClusterVersion::BACKUPS);
+        let record = catalog.machine_of(group);
         record.map(|record| self.peers.replicas_elsewhere(record)).unwrap_or_default()
     }
 }

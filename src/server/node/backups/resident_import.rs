@@ -28,7 +28,6 @@ impl Backups {
         options: &ResidentOptions,
     ) -> Result<(), Error> {
         let Some(module) = &options.correction else { return Ok(()) };
-        self.catalog.check_version(ClusterVersion::STAND_INS, "corrected modules").await?;
         let module = self.modules.find_module(digest_of(module)?).await?;
         if world == World::Resident && module.world == World::Resident {
             return Ok(());

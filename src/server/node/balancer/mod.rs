@@ -36,7 +36,7 @@ use super::router::Router;
 use super::rpc::{LeaderMoves, LoadReport, RpcResult, Transfer, Transfers};
 use crate::catalog::{BalanceChange, NodeUpdate};
 use crate::error::Error;
-use crate::id::{ClusterVersion, GroupId, NodeId, ReplicaId};
+use crate::id::{GroupId, NodeId, ReplicaId};
 use crate::raft::plan::Readiness;
 
 /// Pause between two looks at the nodes.
@@ -97,8 +97,7 @@ impl Balancer {
         let zone = self.config.zone.as_deref();
         let is_due = {
             let catalog = self.catalog.load();
-            catalog.version() >= ClusterVersion::BALANCING
-                && (catalog.zone_of(self.id) != zone || catalog.is_zone_pending(self.id))
+            catalog.zone_of(self.id) != zone || catalog.is_zone_pending(self.id)
         };
         let update =
             || NodeUpdate { node: self.id.0, zone: Some(zone.unwrap_or_default().into()), is_lost: None };

@@ -13,7 +13,7 @@ use crate::catalog::{
 };
 use crate::config;
 use crate::error::{Error, Fault};
-use crate::id::{ClusterVersion, GroupId, NodeId};
+use crate::id::{GroupId, NodeId};
 use crate::node::requester::Requester;
 use crate::node::rpc::{LeaderMoves, RpcMethod, RpcResult};
 
@@ -150,7 +150,6 @@ impl Balancer {
         zones: Vec<String>,
     ) -> Result<(), Error> {
         let _inside = self.lifecycle.enter()?;
-        self.catalog.check_version(ClusterVersion::PREFERRED_ZONES, "preferred zones").await?;
         self.router.confirm_catalog().await?;
         check_zones(&zones, &self.catalog.load().zones()).map_err(Error::Invalid)?;
         let group = match machine {

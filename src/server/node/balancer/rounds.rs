@@ -15,7 +15,7 @@ use crate::catalog::{
     ReplicaRecord, STEP_MACHINES_MAX,
 };
 use crate::error::Error;
-use crate::id::{ClusterVersion, GroupId, NodeId};
+use crate::id::{GroupId, NodeId};
 use crate::node::background;
 use crate::node::requester::Requester;
 use crate::node::rpc::{LoadReport, RpcMethod, RpcResult, Transfer, Transfers};
@@ -64,11 +64,8 @@ impl Rounds {
     /// Looks at the nodes, and runs a round if one is due.
     pub async fn look(&mut self) -> Result<(), Error> {
         self.watch_nodes();
-        let (version, settings) = {
-            let catalog = self.balancer.catalog.load();
-            (catalog.version(), catalog.balance)
-        };
-        if version < ClusterVersion::BALANCING || !self.balancer.catalog.replica.is_leader() {
+        let settings = self.balancer.catalog.load().balance;
+        if !self.balancer.catalog.replica.is_leader() {
             self.figures = HashMap::new();
             return Ok(());
         }

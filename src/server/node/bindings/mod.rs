@@ -1,14 +1,16 @@
 //! Changes hooks, schedules and sites, and sends the commands of the first two.
 //!
 //! # Layout
+//! - `hosts`: chooses the site and the routes of a host
 //! - `schedules`: runs the occurrences that are due
 
+mod hosts;
 mod schedules;
 
 use std::sync::Arc;
 
 use super::base::Base;
-use super::commands::Commands;
+use super::commands::{Command, Commands, Once};
 use super::health::Health;
 use super::local_catalog::LocalCatalog;
 use super::modules::Modules;
@@ -61,12 +63,17 @@ impl Bindings {
     /// Makes a change, and returns the nodes that have not applied it yet.
     pub async fn change(&self, requester: &Requester, action: BindingAction) -> Result<Vec<String>, Error> {
         check_action(&action).map_err(Error::Invalid)?;
-        let (version, feature) = match &action {
+        let needed = match &action {
             BindingAction::Set(binding) => binding.needed_version(),
-            BindingAction::Assign(_) => (ClusterVersion::SAFE_DEFAULTS, "records of environments' hosts"),
-            _ => Binding::default().needed_version(),
+            BindingAction::Assign(_) => {
+                Some((ClusterVersion::SAFE_DEFAULTS, "records of environments' hosts"))
+            }
+            _ => None,
         };
-        self.catalog.check_version(version, feature).await?;
+        if let Some((version, feature)) = needed {
+            self.catalog.check_version(version, feature).await?;
+        }
+
         let (_, index) = self.router.command_catalog(requester, action.command()).await?;
         self.reports.wait_catalog_applied(index).await
     }
@@ -121,9 +128,9 @@ impl Bindings {
         trigger: Trigger,
         input: Vec<u8>,
     ) -> Result<Option<Refusal>, Error> {
-        let (user, key) = (Requester::user(binding.user().into()), trigger.to_field());
-        let (applied, _) =
-            self.commands.send_command(&user, &binding.machine, input.into(), (None, &key), None).await?;
+        let user = Requester::user(binding.user().into());
+        let command = Command::new(input.into(), Once::Trigger(trigger));
+        let (applied, _) = self.commands.send(&user, &binding.machine, command).await?;
         match applied.outcome {
             Outcome::Ok(_) => Ok(None),
             Outcome::Refused(refusal) => Ok(Some(refusal)),

@@ -25,7 +25,7 @@ use super::router::Router;
 use super::rpc::{CallLogPosition, CallsAnswer, CallsQuery, RpcMethod, RpcResult};
 use crate::catalog::MachineRecord;
 use crate::error::Error;
-use crate::id::{ClusterVersion, Index, NodeId};
+use crate::id::{Index, NodeId};
 use crate::messages::calls::{
     GetFiguresResponse, ListHeaviestUsersResponse, ReadLogRequest, ReadLogResponse,
 };
@@ -75,7 +75,6 @@ impl CallReports {
             // The position may come from a node that knows a later catalog.
             machine = self.router.find_in_catalog(&request.machine).await?;
         }
-        self.catalog.check_version(ClusterVersion::CALL_REPORTS, "the logs of machines").await?;
         let mut records = Vec::from_iter(log::begin(&mut position, &machine.record));
         let replicas = self.ask_all(&machine.record, Some(position.clone())).await;
         if replicas.iter().flat_map(|replica| &replica.answer).all(|answer| answer.log.applied == 0) {
@@ -87,12 +86,7 @@ impl CallReports {
 
     pub async fn figures(&self, name: &str) -> Result<GetFiguresResponse, Error> {
         let _inside = self.lifecycle.enter()?;
-        let (machine, needed) = (self.router.find(name).await?, ClusterVersion::CALL_REPORTS);
-        // `machine show` must not wait for the version to rise.
-        let present = self.catalog.load().version();
-        if present < needed {
-            return Err(Error::FailedPrecondition(needed.missing("figures by function", present)));
-        }
+        let machine = self.router.find(name).await?;
         Ok(figures::merge(self.ask_all(&machine.record, None).await))
     }
 

@@ -20,7 +20,6 @@ impl CallReports {
         let asked = Vec::from_iter(nodes.into_iter().map(|node| self.ask(node, &query)));
         let (mut users, mut missing_nodes) = (BTreeMap::<String, UserLoad>::new(), Vec::new());
         for node in join_all(asked).await {
-            // A node of an earlier release answers without the list.
             let Some(heaviest) = node.answer.and_then(|answer| answer.heaviest) else {
                 missing_nodes.push(node.name);
                 continue;

@@ -94,7 +94,6 @@ impl ClusterMembership {
             net.relocate(record.node(), peer_address.clone());
         }
         let moved = NodeRecord { node: record.node, peer_address, ..NodeRecord::default() };
-        self.catalog.check_version(ClusterVersion::BACKUPS, "updates of addresses").await?;
         self.router.change_catalog(requester, Change::MoveNode(moved)).await?;
         self.router.confirm_catalog().await
     }
@@ -126,8 +125,7 @@ impl ClusterMembership {
         })?;
         self.transfer(group, target.node(), replica).await?;
         let catalog = self.catalog.load_full();
-        let can_pin = group != GroupId::CATALOG && catalog.version() >= ClusterVersion::BALANCING;
-        if can_pin && catalog.pinned(group) != Some(target.node()) {
+        if group != GroupId::CATALOG && catalog.pinned(group) != Some(target.node()) {
             let pin = BalanceChange::Pin(LeaderPin { group: group.0, node: target.node });
             self.router.change_balance(requester, pin).await?;
         }

@@ -17,7 +17,7 @@ use futures_util::stream::{self, StreamExt};
 use tokio::sync::oneshot;
 
 use crate::catalog::{BalanceChange, Catalog, Change, Departure, ReplicaGone};
-use crate::id::{ClusterVersion, GroupId, ReplicaId};
+use crate::id::{GroupId, ReplicaId};
 use crate::node::base::Base;
 use crate::node::lifecycle::Lifecycle;
 use crate::node::local_catalog::LocalCatalog;
@@ -218,12 +218,11 @@ impl ReplicationController {
             return;
         }
         // The removal of a node is never reversed.
-        let command =
-            match group != GroupId::CATALOG && self.catalog.load().version() >= ClusterVersion::SAFE_MOVES {
-                true => BalanceChange::Departed(Departure { group: group.0, replica: gone.0, reversals })
-                    .command(),
-                false => Change::ReplicaGone(ReplicaGone { group: group.0, replica: gone.0 }).command(),
-            };
+        let command = if group == GroupId::CATALOG {
+            Change::ReplicaGone(ReplicaGone { group: group.0, replica: gone.0 }).command()
+        } else {
+            BalanceChange::Departed(Departure { group: group.0, replica: gone.0, reversals }).command()
+        };
         if let Err(why) = self.router.command_catalog(Requester::NONE, command).await {
             tracing::debug!(%group, %why, "cannot record that a replica is gone; retrying later");
         }

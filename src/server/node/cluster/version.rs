@@ -4,6 +4,9 @@
 //! it, and nodes of those releases are rejected from then on, with the reason. Until then, each node can go
 //! back to its former release.
 //!
+//! A cluster below [`ClusterVersion::OLDEST`] has no hold: it rises to that version before it opens a
+//! machine.
+//!
 //! The hold ends when an operator finalizes the upgrade, or when every node has run its present release for
 //! its time of holding. The catalog cannot keep that time, because the former release must be able to apply
 //! its log. So each node counts in its own directory, and reports the rest in its vitals. It counts the time
@@ -29,13 +32,22 @@ const SAVE_INTERVAL_MS: u64 = 60_000;
 const CONNECT_WAIT_MS: u64 = 5_000;
 
 impl ClusterMembership {
-    /// Gives a new cluster the newest version. In another one, restarts the hold if this node has last run
-    /// another release. Must precede [`register`](Self::register), which overwrites the evidence of both.
+    /// Gives a new cluster the newest version, and any other at least the oldest. Restarts the hold if this
+    /// node has last run another release. Must precede [`register`](Self::register), which overwrites the
+    /// evidence of a new cluster and of another release.
     pub async fn prepare_version(&self) -> Result<(), Error> {
         let catalog = self.catalog.load_full();
         if catalog.nodes.is_empty() {
-            return self.raise_version(Requester::NONE).await;
+            return self.raise_version(Requester::NONE, ClusterVersion::NEWEST).await;
         }
+
+        if catalog.version() < ClusterVersion::OLDEST {
+            self.raise_version(Requester::NONE, ClusterVersion::OLDEST).await?;
+            let (from, to) = (catalog.version(), ClusterVersion::OLDEST);
+            tracing::info!(%from, %to, "the cluster's version has risen: its former release cannot open the \
+                data any more");
+        }
+
         if catalog.nodes.get(&self.id).is_none_or(|own| own.version != env!("CARGO_PKG_VERSION")) {
             let directory = self.directory.clone();
             background::blocking("beginning the hold", move || directory.remove_hold()).await??;
@@ -61,7 +73,7 @@ impl ClusterMembership {
                 saved_ms = held_ms;
             }
             if self.catalog.replica.is_leader() && self.peers.upgrade().hold_left_ms == Some(0) {
-                match self.raise_version(Requester::NONE).await {
+                match self.raise_version(Requester::NONE, ClusterVersion::NEWEST).await {
                     Ok(()) => {
                         tracing::info!(version = %ClusterVersion::NEWEST, "the hold has ended: the next \
                         cluster version is in use now, and earlier releases cannot join any more")
@@ -116,15 +128,15 @@ impl ClusterMembership {
             upgrade = self.peers.upgrade();
         }
         if upgrade.version < upgrade.next_version {
-            self.raise_version(requester).await?;
+            self.raise_version(requester, ClusterVersion::NEWEST).await?;
             tracing::info!(version = upgrade.next_version, "the upgrade is finalized");
         }
         Ok(upgrade)
     }
 
-    /// Returns once this node uses the newest version.
-    async fn raise_version(&self, requester: &Requester) -> Result<(), Error> {
-        let command = Change::RaiseVersion(ClusterVersion::NEWEST.0).command();
+    /// Returns once this node uses `version`.
+    async fn raise_version(&self, requester: &Requester, version: ClusterVersion) -> Result<(), Error> {
+        let command = Change::RaiseVersion(version.0).command();
         let (_, index) = self.router.command_catalog(requester, command).await?;
         self.router.wait_applied(&self.catalog.replica, index).await
     }

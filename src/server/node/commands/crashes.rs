@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::Commands;
 use crate::error::Error;
-use crate::id::{ClusterVersion, Index};
+use crate::id::Index;
 use crate::machine::batch::AppliedState;
 use crate::machine::versions::{CrashedQueries, History, Safeguards, VersionAct};
 use crate::node::module_cache::builtin::is_builtin_kv;
@@ -45,9 +45,7 @@ impl Commands {
             let (name, index) = (&machine.record.name, applied.index);
             tracing::warn!(machine = name, %index, crashes, "a query crashed: {why}");
         }
-        if self.catalog.load().version() >= ClusterVersion::GUARDED_QUERIES
-            && let Some(last_index) =
-                guarded_upgrade(replica, &clock).filter(|at| Index(*at) <= applied.index)
+        if let Some(last_index) = guarded_upgrade(replica, &clock).filter(|at| Index(*at) <= applied.index)
             && replica.query_crashes.queue(CrashedQueries::of(last_index, user))
         {
             drop(self.lifecycle.spawn(report_to_guard(self.router.clone(), replica.clone(), clock)));

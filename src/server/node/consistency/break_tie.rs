@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::ConsistencyChecker;
 use super::tally::{Ballot, HashTally};
 use crate::error::Error;
-use crate::id::{ClusterVersion, GroupId, Index, NodeId};
+use crate::id::{GroupId, Index, NodeId};
 use crate::node::background;
 use crate::node::replica::Replica;
 use crate::node::replica::halt_record::HaltRecord;
@@ -29,7 +29,6 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(60);
 impl ConsistencyChecker {
     /// Decides a tie against a machine's replica on a node, and reseeds that replica.
     pub async fn break_tie(&self, name: &str, node: &str) -> Result<Index, Error> {
-        self.catalog.check_version(ClusterVersion::CHECKED_COPIES, "decisions of ties").await?;
         let (record, target) = self.replica_called(name, node).await?;
         let discard = Discard { group: record.group, node: target.0 };
         match self.discard_on(target, discard).await {

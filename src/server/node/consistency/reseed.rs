@@ -19,7 +19,7 @@ use super::tally::HashTally;
 use super::vote::VoteSubject;
 use crate::catalog::MachineRecord;
 use crate::error::Error;
-use crate::id::{ClusterVersion, GroupId, Index, NodeId, ReplicaId};
+use crate::id::{GroupId, Index, NodeId, ReplicaId};
 use crate::machine::batch::AppliedState;
 use crate::node::background;
 use crate::node::replica::Replica;
@@ -38,9 +38,6 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Pause between two checks whether the snapshot was refused.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Pause before a snapshot is refused, because its sender makes the next one at once.
-const REFUSAL_PAUSE: Duration = Duration::from_secs(5);
 
 impl ConsistencyChecker {
     /// Replaces the state of a machine's replica on a node with the leader's.
@@ -173,31 +170,6 @@ impl ConsistencyChecker {
         Err(Error::Unavailable(format!(
             "the replica on {} has another hash than this one or a third, and no majority",
             self.catalog.node_name(source)
-        )))
-    }
-
-    /// Fails if a node offers a snapshot while the vote on its hash is tied or lost. From the cluster version
-    /// with checked copies on, every sender has checked that itself.
-    pub async fn check_sender(&self, sender: NodeId, group: GroupId) -> Result<(), Error> {
-        if self.catalog.load().version() >= ClusterVersion::CHECKED_COPIES {
-            return Ok(());
-        }
-        let Some((subject, mut ballots, _)) = self.vote_on_leader(group, Some(sender)).await? else {
-            return match self.context.disputes.tie(group) {
-                None => Ok(()),
-                Some(tie) => Err(self.tie_error(group, &tie)),
-            };
-        };
-        self.recall_dissent(group, &mut ballots);
-        match HashTally::of(&ballots, Index(0)) {
-            HashTally::Confirmed(_) | HashTally::Unopposed => return Ok(()),
-            HashTally::Tied => self.note_tie(subject, &ballots).await,
-            HashTally::Outvoted(_) => {}
-        }
-        self.context.disputes.note_stranded(group, self.id);
-        tokio::time::sleep(REFUSAL_PAUSE).await;
-        Err(Error::FailedPrecondition(format!(
-            "replicas of group {group} differ, and the sender's hash has no majority: see `statehouse doctor`"
         )))
     }
 

@@ -18,7 +18,7 @@ use super::ConsistencyChecker;
 use super::tally::{Ballot, HashTally};
 use super::vote::{Ballots, VoteSubject};
 use crate::error::Error;
-use crate::id::{ClusterVersion, GroupId, Index, NodeId};
+use crate::id::{GroupId, Index, NodeId};
 use crate::node::background;
 use crate::node::replica::Replica;
 use crate::node::replica::background_tasks::BackgroundTask;
@@ -69,15 +69,8 @@ impl ConsistencyChecker {
 
     /// Repeats the votes that more evidence may change. Runs until it is dropped.
     pub async fn keep_reviewing_disputes(self: Arc<Self>) {
-        let mut could_save = false;
         loop {
             tokio::time::sleep(DISPUTE_INTERVAL).await;
-            // A tie may be older than the cluster version that can store it.
-            if !std::mem::replace(&mut could_save, self.can_save_ties())
-                && !self.context.disputes.ties().is_empty()
-            {
-                self.save_ties().await;
-            }
             let reviews = stream::iter(self.context.disputes.groups()).map(|group| {
                 let checker = self.clone();
                 async move { checker.review(group).await }
@@ -330,21 +323,13 @@ impl ConsistencyChecker {
         }
     }
 
-    /// Stores the ties. Before the cluster version that has their file, a restart forgets them until the next
-    /// vote.
+    /// Stores the ties.
     pub(super) async fn save_ties(&self) {
-        if !self.can_save_ties() {
-            return;
-        }
         let (context, directory) = (self.context.clone(), self.directory.clone());
         let save = move || context.disputes.save(&directory);
         if let Err(why) = background::blocking("storing a tie", save).await.flatten() {
             tracing::error!(%why, "cannot store the ties: a restart forgets them until the next vote");
         }
-    }
-
-    fn can_save_ties(&self) -> bool {
-        self.catalog.load().version() >= ClusterVersion::CHECKED_COPIES
     }
 
     pub(super) fn tie_error(&self, group: GroupId, tie: &Tie) -> Error {

@@ -171,7 +171,6 @@ impl NodeParts {
     }
 
     async fn take_snapshot(&self, from: NodeId, offer: SnapshotOffer) -> Result<RpcResult, Error> {
-        self.consistency.check_sender(from, GroupId(offer.group)).await?;
         self.snapshot_transfers.take_snapshot(from, offer).await.map(RpcResult::Done)
     }
 

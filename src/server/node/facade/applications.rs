@@ -4,14 +4,12 @@ use super::Node;
 use crate::access::{ApplicationChange, ApplicationList, EnvironmentRole};
 use crate::bindings;
 use crate::error::Error;
-use crate::id::ClusterVersion;
 
 /// Applications.
 impl Node {
     /// All records, with every change that was acknowledged before the call.
     pub(crate) async fn applications(&self) -> Result<ApplicationList, Error> {
         self.parts.router.confirm_catalog().await?;
-        self.check_application_version().await?;
         let catalog = self.parts.base.catalog.load();
         Ok(ApplicationList {
             cluster: self.cluster(),
@@ -23,17 +21,7 @@ impl Node {
     }
 
     pub(crate) async fn change_application(&self, change: ApplicationChange) -> Result<(), Error> {
-        self.check_application_version().await?;
         self.parts.router.command_catalog(&self.requester, change.command()).await.map(drop)
-    }
-
-    async fn check_application_version(&self) -> Result<(), Error> {
-        self.parts.base.catalog.check_version(ClusterVersion::ENVIRONMENTS, "records of applications").await
-    }
-
-    /// Waits for the version that has environments, if a name or a pattern has one.
-    pub(crate) async fn check_environment(&self, name: &str) -> Result<(), Error> {
-        self.parts.base.catalog.check_environment(name).await
     }
 
     pub(crate) async fn set_anonymous_in(&self, anonymous: EnvironmentRole) -> Result<Vec<String>, Error> {

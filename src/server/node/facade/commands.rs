@@ -6,10 +6,9 @@ use bytes::Bytes;
 
 use super::Node;
 use crate::error::Error;
-use crate::id::ClusterVersion;
 use crate::machine::batch::SequenceInfo;
-use crate::machine::idempotency::key::IdempotencyKey;
 use crate::messages::{Applied, Consistency, Opened, QueryResponse, WatchSpec};
+use crate::node::commands::{Command, Once};
 use crate::node::watches::Staleness;
 use crate::node::watches::{MachineId, Watch};
 use crate::storage::log::InlineWrite;
@@ -33,7 +32,7 @@ impl Node {
     /// # }
     /// ```
     pub async fn apply(&self, machine: &str, command: Bytes) -> Result<Applied, Error> {
-        Ok(self.apply_explained(machine, command, None, None).await?.0)
+        Ok(self.send(machine, Command::new(command, Once::No)).await?.0)
     }
 
     /// Sends a command with an idempotency key of 1 to 255 bytes. Sending it again with the same key, to this
@@ -45,8 +44,7 @@ impl Node {
     ///
     /// # Errors
     /// `KeyReused` if the key was used for another command; `LimitReached` if the user's keys have no more
-    /// room; `FailedPrecondition` while a node runs a release without keys; otherwise see
-    /// [`apply`](Node::apply).
+    /// room; otherwise see [`apply`](Node::apply).
     pub async fn apply_idempotent(
         &self,
         machine: &str,
@@ -54,23 +52,16 @@ impl Node {
         key: &str,
         trace: Option<TraceContext>,
     ) -> Result<(Applied, Option<String>), Error> {
-        if self.requester.has_allowance() {
-            return self.apply_counted(machine, command, (None, Some(key)), trace).await;
-        }
-        self.send_with_key(machine, command, key, trace).await
+        self.send(machine, Command { bytes: command, once: Once::Key(key.into()), trace }).await
     }
 
-    /// Sends a command with an idempotency key, without counting it.
-    pub(super) async fn send_with_key(
-        &self,
-        machine: &str,
-        command: Bytes,
-        key: &str,
-        trace: Option<TraceContext>,
-    ) -> Result<(Applied, Option<String>), Error> {
-        let fingerprint = self.parts.modules.fingerprint(machine, &command).await?;
-        let key = IdempotencyKey { text: key, fingerprint };
-        self.parts.commands.apply_idempotent(&self.requester, machine, command, key, trace).await
+    /// Sends any command. Also returns why the host ended it, if that is known.
+    pub(crate) fn send<'a>(
+        &'a self,
+        machine: &'a str,
+        command: Command,
+    ) -> impl Future<Output = Result<(Applied, Option<String>), Error>> + 'a {
+        self.parts.commands.send(&self.requester, machine, command)
     }
 
     /// Reads the outcome that a machine has stored for a sequence number or, without one, for a key.
@@ -168,12 +159,6 @@ impl Node {
         Ok(MachineId::of(&self.parts.watches.find(machine, expected).await?.record))
     }
 
-    /// Whether all nodes accept the id of a machine from a client that resumes a watch. These ids came
-    /// with the same cluster version as stable keys.
-    pub(crate) fn has_machine_ids(&self) -> bool {
-        self.parts.base.catalog.load().version() >= ClusterVersion::STABLE_KEYS
-    }
-
     /// Opens a session of a machine, which expires if it is not renewed for `ttl`. A session is a lease:
     /// renew it with [`renew_leases`](Node::renew_leases).
     ///
@@ -198,7 +183,7 @@ impl Node {
         command: Bytes,
         numbered: SequenceInfo,
     ) -> Result<Applied, Error> {
-        self.apply_traced(machine, command, Some(numbered), None).await
+        Ok(self.send(machine, Command::new(command, Once::Numbered(numbered))).await?.0)
     }
 
     /// Closes a session: its stored outcomes are deleted, and no command in it is applied from now on.
@@ -209,40 +194,6 @@ impl Node {
     pub async fn close_session(&self, machine: &str, session: u64) -> Result<(), Error> {
         self.requester.count_query()?;
         self.parts.leases.close_session(&self.requester, machine, session).await
-    }
-
-    /// Sends a command that may belong to a session and to a trace.
-    ///
-    /// # Errors
-    /// See [`apply`](Node::apply).
-    #[doc(hidden)]
-    pub async fn apply_traced(
-        &self,
-        machine: &str,
-        command: Bytes,
-        numbered: Option<SequenceInfo>,
-        trace: Option<TraceContext>,
-    ) -> Result<Applied, Error> {
-        Ok(self.apply_explained(machine, command, numbered, trace).await?.0)
-    }
-
-    /// Sends a command. Also returns why the host ended it, if that is known: a text for people, which is not
-    /// replicated.
-    ///
-    /// # Errors
-    /// See [`apply`](Node::apply).
-    #[doc(hidden)]
-    pub async fn apply_explained(
-        &self,
-        machine: &str,
-        command: Bytes,
-        numbered: Option<SequenceInfo>,
-        trace: Option<TraceContext>,
-    ) -> Result<(Applied, Option<String>), Error> {
-        if self.requester.has_allowance() {
-            return self.apply_counted(machine, command, (numbered, None), trace).await;
-        }
-        self.parts.commands.send_command(&self.requester, machine, command, (numbered, ""), trace).await
     }
 
     /// Sends a command only if this node leads the machine: it is neither forwarded nor queued.

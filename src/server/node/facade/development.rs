@@ -55,7 +55,6 @@ impl Node {
         if unused.is_empty() {
             return Ok(());
         }
-        self.parts.base.catalog.check_version(RemoveModule::VERSION, "removals of modules").await?;
         let parts = self.parts.clone();
         background::blocking("saving the machines", move || save_machines(&parts.base)).await??;
         for module in unused {

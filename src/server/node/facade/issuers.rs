@@ -55,11 +55,6 @@ impl Node {
         self.parts.issuers.set_anonymous(&self.requester, anonymous).await
     }
 
-    /// Waits for the cluster version that has the right `call`.
-    pub(crate) async fn check_call_version(&self) -> Result<(), Error> {
-        self.parts.base.catalog.check_version(ClusterVersion::END_USERS, "grants of `call`").await
-    }
-
     /// The cluster's version: the only part of the status that strangers get.
     pub(crate) fn catalog_version(&self) -> ClusterVersion {
         self.parts.base.catalog.load().version()

@@ -1,28 +1,19 @@
 //! The methods of [`Node`] for end users and anonymous callers.
 
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use tokio::task::JoinSet;
 
 use super::Node;
 use crate::error::Error;
 use crate::limit::Permit;
-use crate::machine::batch::SequenceInfo;
-use crate::machine::outcome::{HostCode, Outcome};
-use crate::machine::principal::{CallerKind, Principal};
-use crate::messages::{Applied, Consistency, QueryResponse};
+use crate::messages::{Consistency, QueryResponse};
 use crate::node::allowance::Stranger;
 use crate::node::requester::CommandAdmission;
-use crate::node::router::stream_order;
 use crate::node::work::WorkAccount;
-use crate::trace::TraceContext;
-
-/// Anonymous callers share their idempotency keys, so only chance keeps those apart.
-const ANONYMOUS_KEY_BYTES_MIN: usize = 20;
 
 impl Node {
     /// A handle for the requests of a stranger, which counts them against its limits.
@@ -63,34 +54,6 @@ impl Node {
         self.requester.count_watch()
     }
 
-    /// Sends a stranger's command, with a sequence number, an idempotency key or neither.
-    pub(super) fn apply_counted(
-        &self,
-        machine: &str,
-        command: Bytes,
-        (numbered, key): (Option<SequenceInfo>, Option<&str>),
-        trace: Option<TraceContext>,
-    ) -> CountedCall<(Applied, Option<String>)> {
-        let (node, machine, key) = (self.clone(), machine.to_owned(), key.map(str::to_owned));
-        CountedCall(Some(Box::pin(async move {
-            let Node { parts, requester } = &node;
-            requester.check_crashes(&machine, &command)?;
-            requester.count_command()?;
-            let call = command.clone();
-            let (applied, reason) = match key.as_deref() {
-                None => parts.commands.send_command(requester, &machine, call, (numbered, ""), trace).await?,
-                Some(text) => {
-                    check_anonymous_key(requester.text(), text)?;
-                    node.send_with_key(&machine, call, text, trace).await?
-                }
-            };
-            if matches!(applied.outcome, Outcome::Host(HostCode::Trapped | HostCode::Exhausted)) {
-                requester.count_crash(&machine, &command);
-            }
-            Ok((applied, reason))
-        })))
-    }
-
     /// The account of a stranger's work at this node.
     pub(crate) fn work_account(&self) -> Option<Arc<WorkAccount>> {
         self.requester.account(&self.parts.base.context.work)
@@ -102,7 +65,7 @@ impl Node {
         machine: &str,
         request: Bytes,
         consistency: Consistency,
-    ) -> BoxedCall<QueryResponse> {
+    ) -> BoxFuture<'static, Result<QueryResponse, Error>> {
         let (Node { parts, requester }, machine) = (self.clone(), machine.to_owned());
         let (account, mut task) = (self.work_account(), JoinSet::new());
         task.spawn(async move {
@@ -119,55 +82,5 @@ impl Node {
             let ended = task.join_next().await.and_then(Result::ok);
             ended.unwrap_or_else(|| Err(Error::Unavailable("the query was not answered: try again".into())))
         })
-    }
-}
-
-fn check_anonymous_key(user: &str, key: &str) -> Result<(), Error> {
-    if Principal::of(user).kind != CallerKind::Anonymous || key.len() >= ANONYMOUS_KEY_BYTES_MIN {
-        return Ok(());
-    }
-    Err(Error::Invalid(format!(
-        "the idempotency key has {} bytes, and needs at least {ANONYMOUS_KEY_BYTES_MIN}, because all \
-         anonymous callers share their keys: use a random UUID",
-        key.len()
-    )))
-}
-
-type BoxedCall<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>;
-
-/// A call that runs to its end even if it is dropped, so that a client cannot hide a crash by leaving.
-pub(super) struct CountedCall<T: Send + 'static>(Option<BoxedCall<T>>);
-
-impl<T: Send + 'static> Future for CountedCall<T> {
-    type Output = Result<T, Error>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let result = ready!(self.0.as_mut().expect("the call has not ended").as_mut().poll(context));
-        self.0 = None;
-        Poll::Ready(result)
-    }
-}
-
-impl<T: Send + 'static> Drop for CountedCall<T> {
-    fn drop(&mut self) {
-        if let Some(call) = self.0.take().filter(|_| !std::thread::panicking())
-            && let Ok(runtime) = tokio::runtime::Handle::try_current()
-        {
-            runtime.spawn(stream_order::abandoned(call));
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::sync::oneshot;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_call_whose_client_has_left_runs_to_its_end() {
-        let (sender, receiver) = oneshot::channel();
-        drop(CountedCall(Some(Box::pin(async move { Ok(sender.send(())) }))));
-        receiver.await.unwrap();
     }
 }

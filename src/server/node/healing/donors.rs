@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::Healer;
 use crate::error::Error;
-use crate::id::{ClusterVersion, GroupId, Index, NodeId};
+use crate::id::{GroupId, Index, NodeId};
 use crate::machine::batch::AppliedState;
 use crate::machine::view::View;
 use crate::node::background;
@@ -55,7 +55,7 @@ pub(super) struct Donor {
 pub(super) struct Donors {
     /// In the order of their indexes.
     pub pinned: Vec<Donor>,
-    /// Those that have not answered, or run an earlier release.
+    /// Those that have not answered.
     pub silent: Vec<NodeId>,
 }
 
@@ -116,10 +116,7 @@ impl Healer {
 
     /// Has the other replicas pin their states, if possible at the index `least` or a later one.
     pub(super) async fn find_donors(&self, group: GroupId, least: Index) -> Donors {
-        let peers = self.context.net.as_ref().map(|net| net.counters().peers).unwrap_or_default();
         let ask = async |node: NodeId| {
-            let mut able = peers.iter().filter(|peer| peer.newest_version >= ClusterVersion::CHECKED_COPIES);
-            able.find(|peer| peer.node == node)?;
             let query = RepairQuery { group: group.0, index: least.0, range: None };
             self.ask_donor(node, query, PIN_TIMEOUT).await.ok()
         };

@@ -287,12 +287,6 @@ impl Healer {
             self.make_room(2 * leader.file_bytes).await?;
             return self.consistency.reseed_from(leader.node, replica).await.map(drop);
         }
-        // Nodes of an earlier release do not tell which of them leads.
-        for node in &donors.silent {
-            if self.consistency.reseed_from(*node, replica).await.is_ok() {
-                return Ok(());
-            }
-        }
         Err(Error::Unavailable(match donors.silent.first() {
             Some(node) => format!("the replica on {} does not answer", self.catalog.node_name(*node)),
             None => "no other replica has the missing rows at an index that this one can reach".into(),

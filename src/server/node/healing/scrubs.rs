@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::{Healer, ROUND};
 use crate::error::Error;
-use crate::id::{ClusterVersion, Digest, GroupId, Index};
+use crate::id::{Digest, GroupId, Index};
 use crate::node::background;
 use crate::node::replica::halt_record::HaltRecord;
 use crate::node::rpc::RpcMethod;
@@ -81,13 +81,7 @@ impl Healer {
     pub(super) async fn is_whole_elsewhere(&self, group: GroupId) -> bool {
         let donors = self.find_donors(group, Index(0)).await;
         let serving = donors.pinned.iter().filter(|donor| donor.is_serving).map(|donor| donor.node);
-        let mut nodes = Vec::from_iter(serving);
-        // Only an earlier release cannot tell that it serves. A halted replica can read its files too.
-        if self.catalog.load().version() < ClusterVersion::CHECKED_COPIES {
-            nodes.extend(donors.silent);
-        }
-
-        for node in nodes {
+        for node in Vec::from_iter(serving) {
             if self.router.ask(node, RpcMethod::Scrub(group.0), SCRUB_TIMEOUT).await.is_ok() {
                 return true;
             }
@@ -98,7 +92,6 @@ impl Healer {
     /// Has all replicas of a machine check their files. Returns the problems by the ids of their nodes.
     pub async fn scrub_machine(self: &Arc<Self>, name: &str) -> Result<HashMap<u64, String>, Error> {
         let record = self.router.find_ready(name).await?.record.clone();
-        self.catalog.check_version(ClusterVersion::AGREED_TIME, "checks of the disks").await?;
         let scrubs = record.replicas.iter().map(|replica| async {
             let scrubbed = match replica.node() == self.router.id() {
                 true => self.scrub_here(record.group()).await,

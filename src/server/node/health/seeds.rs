@@ -3,18 +3,13 @@
 //! A node examines only the machines that it leads, so each is reported once.
 
 use super::{Health, listed};
-use crate::id::ClusterVersion;
 use crate::machine::random::SecretSeed;
 use crate::messages::HealthCheck;
 use crate::node::replica::machine::Machine;
 
 impl Health {
-    /// A warning for the machines that can draw random numbers and have no secret seed, once the cluster can
-    /// give them one. Blocks.
+    /// A warning for the machines that can draw random numbers and have no secret seed. Blocks.
     pub fn seed_problems(&self) -> Vec<HealthCheck> {
-        if self.catalog.load().version() < ClusterVersion::SECRET_SEEDS {
-            return Vec::new();
-        }
         let names = listed(self.machines_where(|machine| self.lacks_seed(machine) == Some(true)));
         Vec::from_iter(names.map(|names| HealthCheck {
             name: "random_seed".into(),

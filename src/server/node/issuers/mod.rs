@@ -23,7 +23,6 @@ use super::router::Router;
 use crate::access::{self, AnonymousAccess, DEVELOPMENT_ISSUER, EnvironmentRole, Issuer};
 use crate::catalog::IssuerChange;
 use crate::error::Error;
-use crate::id::ClusterVersion;
 use crate::machine::environment;
 use crate::node::cluster_clock::ClusterClock;
 use crate::oidc::{self, EndUser, TokenCache, UnverifiedToken};
@@ -68,17 +67,8 @@ impl Issuers {
     ) -> Result<Vec<String>, Error> {
         self.router.confirm_catalog().await?;
         let present = self.catalog.issuer(&issuer.name);
-        // A client of release 0.4.0 does not know the rules, and must not remove them.
-        let rules = issuer.rules.clone().or_else(|| present.as_ref()?.rules.clone());
-        let mut issuer = Issuer { rules, ..issuer.clone() }.settings();
+        let mut issuer = issuer.settings();
         oidc::check_issuer(&issuer).map_err(Error::Invalid)?;
-        self.catalog.check_environment(&issuer.name).await?;
-        if issuer.needs_token_rules() {
-            self.catalog.check_version(ClusterVersion::TOKEN_RULES, "tenants and rules for tokens").await?;
-        }
-        if oidc::has_tenant_claim(&issuer) {
-            self.catalog.check_version(oidc::TENANT_CLAIMS, "user claims with `per`").await?;
-        }
         let keeps_keys = present.is_some_and(|present| only_new || present.has_key_source_of(&issuer));
         if !issuer.has_fixed_keys && !keeps_keys {
             issuer.keys = rotation::fetch(&issuer).await?;
@@ -133,7 +123,6 @@ impl Issuers {
         if !anonymous.role.is_empty() {
             access::check_name("role", &anonymous.role).map_err(Error::Invalid)?;
         }
-        self.catalog.check_version(ClusterVersion::ENVIRONMENTS, "environments").await?;
         self.router.confirm_catalog().await?;
         let EnvironmentRole { environment: own, role } = &anonymous;
         let record = self.catalog.rules().roles.get(role).cloned();
@@ -150,7 +139,6 @@ impl Issuers {
     }
 
     async fn change(&self, requester: &Requester, change: IssuerChange) -> Result<Vec<String>, Error> {
-        self.catalog.check_version(ClusterVersion::END_USERS, "end users and anonymous callers").await?;
         let (_, index) = self.router.command_catalog(requester, change.command()).await?;
         self.reports.wait_catalog_applied(index).await
     }
@@ -175,10 +163,7 @@ impl Issuers {
         user.check(&present, self.clock.token_ms())?;
         let catalog = self.catalog.load();
         user.check_choice(catalog.issuers.values())?;
-        // Until then, the operator could not apply the remedy.
-        if catalog.version() >= oidc::TENANT_CLAIMS {
-            user.check_tenant(&present)?;
-        }
+        user.check_tenant(&present)?;
         Ok(present)
     }
 

@@ -31,9 +31,8 @@ use super::replica::registry::Registry;
 use super::requester::Requester;
 use super::router::Router;
 use super::rpc::{LeaseQuery, RpcMethod};
-use crate::catalog::Catalog;
 use crate::error::{Error, Fault};
-use crate::id::{ClusterVersion, Revision};
+use crate::id::Revision;
 use crate::machine::batch::{Act, Grant, Operation};
 use crate::machine::lease::{self, CHOSEN_ID_MAX, Lease, TTL_MS_MAX};
 use crate::machine::outcome::{HostCode, Outcome};
@@ -90,15 +89,11 @@ impl Leases {
         let found = self.router.find_ready(machine).await?;
         let asked = if id == 0 { drawn_id() } else { id };
         let grant = Grant { ttl_ms, id: asked };
-        if asked > CHOSEN_ID_MAX {
-            check_version(asked, &self.catalog.load())?;
-        }
         let mut applied =
             self.router.propose(requester, found.record.group(), grant_of(grant).into()).await?;
         let is_in_use = applied.outcome == Outcome::Host(HostCode::LeaseInUse);
         // `Grant` also refuses the id of an ended lease if the machine once assigned it by counting.
         if is_in_use && !self.has_lease(machine, asked).await? {
-            check_version(asked, &self.catalog.load())?;
             applied =
                 self.router.propose(requester, found.record.group(), Act::GrantAs(grant).into()).await?;
         }
@@ -174,14 +169,6 @@ impl Leases {
         let mut lease = self.lease(machine, id).await?;
         while lease.more_keys {
             let page = self.lease_after(machine, id, lease.keys.last().cloned()).await?;
-            // An empty page: the remaining keys were detached meanwhile.
-            if page.keys.first().is_some_and(|first| Some(first) <= lease.keys.last()) {
-                return Err(Error::Unavailable(format!(
-                    "lease {id} of machine {machine:?} has more than {} keys, and a node of an older version \
-                     cannot return the rest: upgrade that node",
-                    lease.keys.len()
-                )));
-            }
             lease.keys.extend(page.keys);
             (lease.remaining_ms, lease.more_keys) = (page.remaining_ms, page.more_keys);
         }
@@ -318,23 +305,9 @@ fn drawn_id() -> u64 {
     DRAWN_IDS.start + time::seed() % (DRAWN_IDS.end - DRAWN_IDS.start)
 }
 
-/// The operation for a grant. Prefers [`Act::Grant`], which nodes of the first release know as well.
+/// The operation for a grant. Only [`Act::GrantAs`] takes an id above those that clients may choose.
 fn grant_of(grant: Grant) -> Act {
     if grant.id <= CHOSEN_ID_MAX { Act::Grant(grant) } else { Act::GrantAs(grant) }
-}
-
-/// Refuses an id that needs [`Act::GrantAs`] while a node may run the first release, which does not know it:
-/// its replicas would not grant the lease, and would diverge.
-fn check_version(id: u64, catalog: &Catalog) -> Result<(), Error> {
-    if catalog.version() >= ClusterVersion::AGREED_ENDINGS {
-        return Ok(());
-    }
-    let nodes = catalog.nodes.values().map(|node| format!("{} {}", node.name, node.version));
-    Err(Error::FailedPrecondition(format!(
-        "a lease cannot have the id {id} before all nodes run a release that supports it ({}): upgrade them, \
-         or choose another id",
-        nodes.collect::<Vec<_>>().join(", ")
-    )))
 }
 
 /// The error for a lease operation that the host refused.
@@ -358,22 +331,4 @@ fn unknown(machine: &str, id: u64) -> Error {
 
 fn unexpected_outcome(outcome: &Outcome) -> Error {
     Error::Unknown(format!("unexpected outcome of a lease operation: {outcome:?}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::catalog::NodeRecord;
-    use crate::id::NodeId;
-
-    #[test]
-    fn an_id_that_the_first_release_cannot_grant_waits_for_its_last_node() {
-        let mut catalog = Catalog::default();
-        for (id, name, version) in [(1, "a", env!("CARGO_PKG_VERSION")), (2, "b", "0.1.0")] {
-            let record = NodeRecord { name: name.into(), version: version.into(), ..NodeRecord::default() };
-            catalog.nodes.insert(NodeId(id), record);
-        }
-        let why = check_version(7, &catalog).unwrap_err().to_string();
-        assert!(why.contains("b 0.1.0"), "{why}");
-    }
 }

@@ -10,7 +10,6 @@ use prost::Message;
 use super::subscription::LocalSubscription;
 use super::{LiveServer, PROGRESS_INTERVAL};
 use crate::error::Error;
-use crate::id::ClusterVersion;
 use crate::limit::Permit;
 use crate::node::replica::machine::Machine;
 use crate::node::rpc::{LivePoll, LiveRound, RpcMethod, RpcResult};
@@ -24,8 +23,6 @@ const PERMIT_BYTES: usize = 16 << 10;
 impl LiveServer {
     /// Counts a stream that this node relays.
     pub(super) async fn begin_relay(&self, poll: &LivePoll) -> Result<Permit, Error> {
-        let feature = "live queries at a node without a replica";
-        self.catalog.check_version(ClusterVersion::LIVE_QUERIES, feature).await?;
         self.relayed.take(1 + poll.encoded_len() / PERMIT_BYTES).map_err(|open| {
             Error::LimitReached(format!(
                 "this node relays {open} streams of live queries, the limit is {}: use a node with a replica \

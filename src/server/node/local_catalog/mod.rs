@@ -28,7 +28,6 @@ use crate::access::{Issuer, Rules, UserRecord};
 use crate::catalog::{Catalog, CatalogGuest, FOUNDER, NodeRecord, SpareCopies};
 use crate::error::{Error, Fault};
 use crate::id::{ClusterVersion, GroupId, NodeId, ReplicaId};
-use crate::machine::environment;
 use crate::machine::quota::Quota;
 use crate::machine::stored::Stored;
 use crate::machine::view::{MemoryView, View};
@@ -94,14 +93,6 @@ impl LocalCatalog {
             needed.missing(feature, catalog.version()),
             nodes.collect::<Vec<_>>().join(", ")
         )))
-    }
-
-    /// Waits for the version that has environments, if a name or a pattern has one.
-    pub async fn check_environment(&self, name: &str) -> Result<(), Error> {
-        match environment::of(name) {
-            Some(_) => self.check_version(ClusterVersion::ENVIRONMENTS, "environments").await,
-            None => Ok(()),
-        }
     }
 
     /// Whether a machine runs `builtin:kv`, of any release.

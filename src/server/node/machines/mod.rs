@@ -25,13 +25,12 @@ use super::requester::Requester;
 use super::router::Router;
 use crate::catalog::{Change, MachineRecord, MachineUpgraded};
 use crate::error::{Error, Fault};
-use crate::id::{ClusterVersion, Digest, GroupId, Index, Term};
+use crate::id::{Digest, GroupId, Index, Term};
 use crate::machine::batch::Operation;
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::settings::Settings;
 use crate::messages::{MachineInfo, ReplicaInfo};
 use crate::time;
-use crate::wasm::rules;
 
 /// How long a creation waits for the first election before it asks the nodes about the module.
 const ELECTION_TIME: Duration = Duration::from_millis(500);
@@ -70,34 +69,21 @@ impl Machines {
     ) -> Result<MachineInfo, Error> {
         settings.unwrap_or_default().check().map_err(Error::Invalid)?;
         crate::catalog::check_full_name(name).map_err(Error::Invalid)?;
-        self.catalog.check_environment(name).await?;
         crate::catalog::check_replicas(replicas).map_err(Error::Invalid)?;
         crate::catalog::check_room(self.catalog.load().machines.len()).map_err(Error::LimitReached)?;
         self.router.check_disks()?;
         if let Some(settings) = &settings {
-            self.catalog.check_version(settings.needed_version(), "these settings").await?;
             check_world(settings, self.modules.find_module(module).await?.world)?;
         }
-        self.modules.check_index_version(module).await?;
-        self.wait_for_seeds(name).await;
-        let limit = self.config.memory_bytes_max;
-        // Nodes of the first release know only its own names for the rules of a machine.
-        let (engine, memory_bytes_max) = match self.catalog.load().version() {
-            ClusterVersion::FIRST => (rules::name(limit), 0),
-            _ => (String::new(), limit as u64),
-        };
-        // Nodes of earlier releases would drop it from the record.
-        let is_known = self.catalog.load().version() >= ClusterVersion::IDENTITY;
-        let creator = if is_known { requester.name() } else { "" };
         let record = MachineRecord {
-            creator: creator.to_owned(),
+            creator: requester.name().to_owned(),
             replicas_wanted: replicas,
             name: name.to_owned(),
             module: module.0.to_vec(),
             configuration,
             input_fuel: self.config.input_fuel,
-            engine,
-            memory_bytes_max,
+            engine: String::new(),
+            memory_bytes_max: self.config.memory_bytes_max as u64,
             settings,
             ..MachineRecord::default()
         };
@@ -110,14 +96,6 @@ impl Machines {
             machines.create_compiled(&requester, record).await.map_err(begun)
         });
         created.await.map_err(|e| Fault::new(format!("creating a machine panicked: {e}")))?
-    }
-
-    /// Waits for the cluster version of secret seeds if it is about to be reached, as in a new cluster.
-    async fn wait_for_seeds(&self, machine: &str) {
-        let is_due = self.catalog.load().nodes.values().all(|node| node.version == env!("CARGO_PKG_VERSION"));
-        if is_due && let Err(why) = self.catalog.check_version(ClusterVersion::SECRET_SEEDS, "seeds").await {
-            tracing::warn!(machine, %why, "creating a machine without a secret seed for its random numbers");
-        }
     }
 
     /// Finishes a creation once enough replicas have compiled the module to elect a leader. Deletes the
@@ -162,10 +140,8 @@ impl Machines {
             // There is no other replica that could open it: retries would never end.
             Err(NotOpen::Broken(why)) if record.replicas.len() == 1 => Err(why.clone()),
             _ => {
-                let mut creation = Operation::create_settled(module, record.configuration, record.settings);
-                if self.catalog.load().version() >= ClusterVersion::SECRET_SEEDS {
-                    creation = creation.with_seed(time::secret());
-                }
+                let creation = Operation::create_settled(module, record.configuration, record.settings)
+                    .with_seed(time::secret());
                 // Another node may finish an interrupted creation.
                 let creator = Requester::user(record.creator.into());
                 self.router.propose_explained(&creator, group, creation).await

@@ -29,7 +29,6 @@ pub(super) fn check_world(change: &Settings, world: World) -> Result<(), Error> 
 impl Machines {
     /// Gives a machine a new secret seed for its random numbers. Returns the index of that change.
     pub async fn seed_random(&self, requester: &Requester, name: &str) -> Result<Index, Error> {
-        self.catalog.check_version(ClusterVersion::SECRET_SEEDS, "secret seeds").await?;
         let group = self.router.find_ready(name).await?.record.group();
         self.propose_change(requester, group, VersionAct::Seed(time::secret().to_vec())).await
     }
@@ -51,7 +50,6 @@ impl Machines {
 
     /// Turns a machine's isolation on or off. Returns the index of that change.
     pub async fn isolate(&self, requester: &Requester, name: &str, is_on: bool) -> Result<Index, Error> {
-        self.catalog.check_version(ClusterVersion::ISOLATION, "isolated machines").await?;
         self.change_instance_rule(requester, name, VersionAct::Isolate(is_on)).await
     }
 
@@ -62,7 +60,6 @@ impl Machines {
         name: &str,
         is_on: bool,
     ) -> Result<Index, Error> {
-        self.catalog.check_version(ClusterVersion::SEPARATION, "separate instances for end users").await?;
         self.change_instance_rule(requester, name, VersionAct::ShareInstances(is_on)).await
     }
 
@@ -105,7 +102,6 @@ impl Machines {
         change.check().map_err(Error::Invalid)?;
         let found = self.router.find_ready(name).await?;
         check_world(&change, found.world)?;
-        self.catalog.check_version(change.needed_version(), "these settings").await?;
         let applied =
             self.router.propose(requester, found.record.group(), Act::Configure(change).into()).await?;
         match applied.outcome {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{Machines, ended};
 use crate::error::{Error, Fault};
-use crate::id::{ClusterVersion, Digest, GroupId, Index};
+use crate::id::{Digest, GroupId, Index};
 use crate::machine::batch::{Act, Operation, Upgrade};
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::versions::{
@@ -75,12 +75,6 @@ impl Machines {
         options: UpgradeOptions,
     ) -> Result<(Arc<Machine>, Upgrade), Error> {
         options.check()?;
-        if options.keep_ms.is_some() || options.guard_ms > 0 {
-            self.catalog.check_version(ClusterVersion::ROLLBACKS, "kept states and guards").await?;
-        }
-        if options.expected_module.is_some() {
-            self.catalog.check_version(ClusterVersion::TABLES, "conditional upgrades").await?;
-        }
         let info = self.modules.find_module(module).await?;
         let found = self.router.find_ready(name).await?;
         if info.world != found.world {
@@ -91,7 +85,6 @@ impl Machines {
                 info.world.name()
             )));
         }
-        self.modules.check_index_version(module).await?;
         // The machine keeps serving meanwhile. A replica that compiled at the upgrade's index would not.
         self.modules.wait_replicas_compiled(module, &found.record, Quorum::Reachable).await?;
         Ok((found, self.operation(module, argument, options)))
@@ -108,7 +101,6 @@ impl Machines {
         (tripwire, build): (u64, u64),
     ) -> Result<Option<AppliedUpgrade>, Error> {
         let module = upgrade.module().ok_or_else(|| Fault::new("an upgrade has no module"))?;
-        let present = present.filter(|_| self.catalog.load().version() >= ClusterVersion::TABLES);
         let is_checked = present.is_some();
         let operation: Operation = match present.map(|present| present.0.to_vec()) {
             Some(present) => {
@@ -134,9 +126,8 @@ impl Machines {
     }
 
     fn operation(&self, module: Digest, argument: Bytes, options: UpgradeOptions) -> Upgrade {
-        let is_supported = self.catalog.load().version() >= ClusterVersion::ROLLBACKS;
         let UpgradeOptions { keep_ms, guard_ms, guard_crashes, .. } = options;
-        let keep_ms = if is_supported { keep_ms.unwrap_or(KEEP_MS_DEFAULT) } else { 0 };
+        let keep_ms = keep_ms.unwrap_or(KEEP_MS_DEFAULT);
         let has_default = guard_ms > 0 && guard_crashes == 0;
         let guard_crashes = if has_default { GUARD_CRASHES_DEFAULT } else { guard_crashes };
         Upgrade { module: module.0.to_vec(), argument, keep_ms, guard_ms, guard_crashes }

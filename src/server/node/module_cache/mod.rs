@@ -77,10 +77,6 @@ pub struct StoredModule {
     pub world: World,
     /// Its optional import that needs the highest cluster version.
     pub newest_import: Option<&'static wasm::OptionalImport>,
-    /// Whether it needs `ClusterVersion::PROGRAMS`.
-    pub is_program_or_has_heap: bool,
-    /// Whether its instances have several memories, which needs `ClusterVersion::COMPOSITION`.
-    pub is_composed: bool,
     /// Keeps its files from being removed before the catalog has the module.
     _used: Arc<ModuleUse>,
 }
@@ -297,7 +293,6 @@ impl ModuleCache {
             wasm::inspect(&bytes, &limits, &self.compiler).map_err(|why| Error::Invalid(why.to_string()))?;
         let (digest, world) = (Digest::of(&inspected.component), inspected.world);
         let newest_import = inspected.newest_import();
-        let is_program_or_has_heap = inspected.is_program_or_has_heap();
         let _used = self.begin_use(digest, None);
         let is_new = !self.files.contains(digest);
         self.put(digest, &inspected.component)?;
@@ -308,27 +303,18 @@ impl ModuleCache {
         drop(bytes);
 
         // A module that cannot even be instantiated could never run an input.
-        let tried = self.compile_ahead(digest, urgency).and_then(|()| {
-            let module = self.load(digest, world)?;
-            module.try_instance().map_err(unfit)?;
-            Ok(module.memories().count > 1)
-        });
-        if tried.is_err() {
+        let tried = self
+            .compile_ahead(digest, urgency)
+            .and_then(|()| self.load(digest, world)?.try_instance().map(drop).map_err(unfit));
+        if let Err(why) = tried {
             self.loaded.lock().remove(&digest);
             if is_new {
                 self.function_names.remove(digest);
                 self.files.remove(digest)?;
             }
+            return Err(why);
         }
-        Ok(StoredModule {
-            digest,
-            bytes: component_bytes,
-            world,
-            newest_import,
-            is_program_or_has_heap,
-            is_composed: tried?,
-            _used,
-        })
+        Ok(StoredModule { digest, bytes: component_bytes, world, newest_import, _used })
     }
 
     /// Loads a module, and compiles it first if needed. Blocks, but a compiled module does not wait for the

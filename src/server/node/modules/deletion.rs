@@ -72,7 +72,6 @@ impl Modules {
         deletion: Deletion,
     ) -> Result<DeletionReport, Error> {
         self.lifecycle.check_alive()?;
-        self.catalog.check_version(RemoveModule::VERSION, "deletions of modules").await?;
         self.router.confirm_catalog().await?;
         let mut report = self.look_in_catalog(&deletion);
         self.survey(SurveyStage::Look, &mut report).await?;

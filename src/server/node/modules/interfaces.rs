@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::Modules;
 use crate::error::Error;
-use crate::id::{ClusterVersion, Digest};
+use crate::id::Digest;
 use crate::interface::{Interface, breaking_changes};
 use crate::node::background;
 use crate::tables::Description;
@@ -43,19 +43,6 @@ impl Modules {
         }
         let cache = self.module_cache.clone();
         background::blocking("reading a description", move || cache.description(module)).await?
-    }
-
-    /// Refuses indexes and counts before their cluster version. Earlier releases accept their upload.
-    pub async fn check_index_version(self: &Arc<Self>, module: Digest) -> Result<(), Error> {
-        let needed = ClusterVersion::TABLES;
-        if self.catalog.load().version() >= needed {
-            return Ok(());
-        }
-        self.find_module(module).await?;
-        if self.description(module).await?.is_some_and(|known| known.has_indexes_or_counts()) {
-            self.catalog.check_version(needed, "modules with indexes or counts").await?;
-        }
-        Ok(())
     }
 
     /// The reason that clients get for a refusal, if it comes from an index or a count of the machine.

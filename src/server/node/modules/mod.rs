@@ -33,9 +33,9 @@ use super::replica::context::NodeContext;
 use super::replica::registry::Registry;
 use super::requester::Requester;
 use super::router::Router;
-use crate::catalog::{Change, ModuleRecord, RemoveModule};
+use crate::catalog::{Change, ModuleRecord};
 use crate::error::Error;
-use crate::id::{ClusterVersion, Digest, LogTime, NodeId};
+use crate::id::{Digest, LogTime, NodeId};
 use crate::messages::{ModuleInfo, Push, World};
 use crate::wasm::validate;
 
@@ -99,43 +99,25 @@ impl Modules {
         let (modules, label, urgency) = (self.clone(), push.label, self.urgency());
         let store = move || modules.module_cache.store(push.digest, push.bytes, urgency);
         let stored = background::blocking("storing a module", store).await??;
-        if stored.is_program_or_has_heap {
-            let subject = "WASI programs, and modules with WasmGC or exceptions";
-            self.catalog.check_version(ClusterVersion::PROGRAMS, subject).await?;
-        }
         if let Some(import) = stored.newest_import {
             let message = format!("modules that import `{}`", import.name);
             self.catalog.check_version(import.since, &message).await?;
         }
-        if stored.is_composed {
-            self.catalog
-                .check_version(ClusterVersion::COMPOSITION, "components with several memories")
-                .await?;
-        }
-        let (cache, digest) = (self.module_cache.clone(), stored.digest);
-        let description = background::blocking("reading a description", move || cache.description(digest));
-        if description.await??.is_some_and(|description| description.has_indexes_or_counts()) {
-            self.catalog.check_version(ClusterVersion::TABLES, "modules with indexes or counts").await?;
-        }
         self.replicate_module(stored.digest).await?;
         let nodes = self.peers.other_nodes().into_iter().chain([self.id]);
         self.wait_compiled(stored.digest, nodes.collect(), Quorum::Majority).await?;
-        // Nodes of earlier releases would drop the kind from the record.
-        let has_kind = self.catalog.load().version() >= ClusterVersion::OWNERS;
         let record = ModuleRecord {
             digest: stored.digest.0.to_vec(),
             bytes: stored.bytes,
             resident: stored.world == World::Resident,
             label,
             pushed_ms: 0,
-            is_kv: has_kind && builtin::is_known_kv(stored.digest),
+            is_kv: builtin::is_known_kv(stored.digest),
         };
         self.router.change_catalog(requester, Change::RegisterModule(record)).await?;
         self.router.catch_up().await?;
-        if self.catalog.load().version() >= RemoveModule::VERSION {
-            // Until now, other nodes could take their copies for those of a deleted module.
-            self.replicate_module(stored.digest).await?;
-        }
+        // Until now, other nodes could take their copies for those of a deleted module.
+        self.replicate_module(stored.digest).await?;
         self.module(stored.digest)
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt};
 
 use super::Modules;
-use crate::catalog::{MachineRecord, RemoveModule};
+use crate::catalog::MachineRecord;
 use crate::entry::EntryKind;
 use crate::error::{Error, Fault};
 use crate::id::{Digest, GroupId, Index};
@@ -251,9 +251,6 @@ impl Modules {
     pub fn sweep(&self, deleted: &BTreeSet<Digest>) -> Result<(), Error> {
         let mut known = self.known.lock();
         let catalog = self.catalog.load_full();
-        if catalog.version() < RemoveModule::VERSION {
-            return Ok(());
-        }
         let known = match &mut *known {
             Some(known) => known,
             none => none.insert(self.module_cache.stored()?),

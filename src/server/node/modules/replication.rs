@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::Modules;
-use crate::catalog::{MachineRecord, RemoveModule};
+use crate::catalog::MachineRecord;
 use crate::error::Error;
 use crate::id::{Digest, GroupId, NodeId};
 use crate::net::{DownloadError, DownloadTarget, FileId, Net};
@@ -140,7 +140,7 @@ impl Modules {
     pub async fn take_module(self: &Arc<Self>, from: NodeId, digest: Digest) -> Result<RpcResult, Error> {
         // Before any wait: once a majority has stored the module, the push asks this node to compile it.
         self.module_cache.try_again(digest);
-        if self.module_cache.has(digest) && self.catalog.load().version() >= RemoveModule::VERSION {
+        if self.module_cache.has(digest) {
             // The file may be that of a deleted module, and about to be removed.
             self.router.confirm_catalog().await?;
             self.remove_deleted_files().await?;

@@ -5,33 +5,23 @@ use crate::catalog::NodeRecord;
 use crate::id::ClusterVersion;
 use crate::messages::ClusterUpgrade;
 
-/// The main features of each cluster version that a release has had.
-const FEATURES: [(ClusterVersion, &str); 6] = [
-    (ClusterVersion::BACKUPS, "users, limits and backups"),
-    (ClusterVersion::MESSAGES, "timers, messages, webhooks, idempotency keys, rollbacks and balancing"),
-    (ClusterVersion::END_USERS, "end users, indexes and consistent cuts"),
-    (ClusterVersion::BINDINGS, "requests, environments, hooks, schedules and sites"),
-    (
-        ClusterVersion::SEPARATION,
-        "a separate instance for each end user, access functions, encrypted backups, preferred zones, \
-         routes, programs, corrected modules, aging by elapsed time and salvages in little space",
-    ),
-    (ClusterVersion::FENCES, "fences that bind all nodes"),
-];
+/// The main features that wait for the newest cluster version.
+const WAITING_FEATURES: [&str; 3] = ["fences that bind all nodes", "sealed cursors", "the safe defaults"];
 
 impl Peers {
     /// The state of the upgrade, as far as this node knows it. Sends no request.
     pub fn upgrade(&self) -> ClusterUpgrade {
         let catalog = self.catalog.load();
         let version = catalog.version();
-        let mut upgrade = ClusterUpgrade::default();
-        upgrade.version = version.0;
-        upgrade.next_version = ClusterVersion::NEWEST.0;
+        let mut upgrade = ClusterUpgrade {
+            version: version.0,
+            next_version: ClusterVersion::NEWEST.0,
+            ..ClusterUpgrade::default()
+        };
         if version >= ClusterVersion::NEWEST {
             return upgrade;
         }
-        let features = FEATURES.into_iter().filter(|(needed, _)| *needed > version);
-        upgrade.waiting_features = features.map(|(_, features)| features.to_owned()).collect();
+        upgrade.waiting_features = WAITING_FEATURES.map(String::from).into();
         let vitals = &self.context.vitals;
         let peers = self.context.net.as_ref().map(|net| net.counters().peers).unwrap_or_default();
         // A node that is away may return with an earlier release.

@@ -297,7 +297,7 @@ impl Machine {
 
     /// The limit on the idempotency keys of an operation's user, in a cluster of this version.
     pub fn key_bytes_max(&self, version: ClusterVersion, operation: &Operation) -> u64 {
-        let has_large_default = self.world == World::Stored && version >= ClusterVersion::STABLE_KEYS;
+        let has_large_default = self.world == World::Stored;
         let settings = self.settings().unwrap_or_default();
         idempotency::KeyLimits::of(operation, &settings, version, has_large_default).bytes_max
     }

@@ -11,7 +11,7 @@ use futures_util::{StreamExt, stream};
 use super::Router;
 use crate::catalog::MachineRecord;
 use crate::error::{Error, Fault};
-use crate::id::{ClusterVersion, GroupId, Index};
+use crate::id::{GroupId, Index};
 use crate::machine::outbox::{Accounts, LogPoint};
 use crate::machine::versions::rolling_back;
 use crate::messages::{Consistency, MessageEffects, PairEffect};
@@ -85,7 +85,6 @@ impl Router {
         let result = if serves || self.peers.replicas_elsewhere(record).is_empty() {
             self.accounts_here(query).await
         } else {
-            self.catalog.check_version(ClusterVersion::ACCOUNTS, "counts of messages").await?;
             self.ask_any(record, RpcMethod::Accounts(query)).await
         };
         Ok(accounts_answer(result)?.accounts)
@@ -129,10 +128,9 @@ impl Router {
     /// The machines that have accounts with `peers`, and the number of searched replicas of each group.
     async fn search_accounts(&self, peers: &[String]) -> (BTreeSet<String>, HashMap<u64, usize>) {
         let query = AccountsQuery { group: None, peers: peers.to_vec() };
-        let is_supported = self.catalog.load().version() >= ClusterVersion::ACCOUNTS;
         let mut asked = Vec::new();
         for node in self.peers.other_nodes() {
-            if is_supported && self.peers.is_reachable(node) {
+            if self.peers.is_reachable(node) {
                 asked.push(self.ask(node, RpcMethod::Accounts(query.clone()), STAGE_TIMEOUT));
             }
         }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::Router;
 use crate::catalog::{BalanceChange, Change, RefusalCode};
 use crate::error::{Error, Fault};
-use crate::id::{ClusterVersion, GroupId, Index};
+use crate::id::{GroupId, Index};
 use crate::machine::batch::Operation;
 use crate::machine::outcome::{HostCode, Outcome, Refusal};
 use crate::node::peers::addresses::LocatedNodes;
@@ -21,7 +21,6 @@ impl Router {
 
     /// Changes the catalog's records for balancing, and returns the answer once this node has the change.
     pub async fn change_balance(&self, requester: &Requester, change: BalanceChange) -> Result<Bytes, Error> {
-        self.catalog.check_version(ClusterVersion::BALANCING, "zones and moves of replicas").await?;
         let (answer, index) = self.command_catalog(requester, change.command()).await?;
         self.wait_applied(&self.catalog.replica, index).await?;
         Ok(answer)

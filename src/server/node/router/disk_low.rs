@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::Router;
 use crate::error::{Error, Fault};
-use crate::id::{ClusterVersion, GroupId};
+use crate::id::GroupId;
 use crate::machine::batch::{Act, Operation};
 use crate::machine::outbox::{self, OutboxStep, Step};
 use crate::machine::principal::Principal;
@@ -46,8 +46,7 @@ impl Router {
     fn is_short_of_space(&self, group: GroupId) -> bool {
         self.context.disks.at_least(DiskLevel::Low, self.id).into_iter().any(|(node, _)| {
             let catalog = self.catalog.load();
-            catalog.version() >= ClusterVersion::STRANGER_ROOM
-                && catalog.machine_of(group).is_some_and(|record| record.replica_on(node).is_some())
+            catalog.machine_of(group).is_some_and(|record| record.replica_on(node).is_some())
         })
     }
 

@@ -266,10 +266,12 @@ impl Router {
     /// Waits for the cluster version that an operation needs. The proposing node checks it, because the
     /// leader may learn of a new version later.
     async fn check_version_of(&self, operation: &Operation) -> Result<(), Error> {
-        if self.catalog.load().version() >= ClusterVersion::NEWEST {
+        let needed = operation.needed_version();
+        // The operations that precede the rise to the oldest version need none.
+        if needed == ClusterVersion::OLDEST {
             return Ok(());
         }
-        Box::pin(self.catalog.check_version(operation.needed_version(), "requests of this kind")).await
+        Box::pin(self.catalog.check_version(needed, "requests of this kind")).await
     }
 
     /// Like [`propose_here`](Self::propose_here), for an operation whose version some node has checked.

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use super::Router;
 use crate::access::{DEVELOPMENT_ISSUER, LastingClaims};
 use crate::error::Error;
-use crate::id::{ClusterVersion, GroupId};
+use crate::id::GroupId;
 use crate::machine::batch::Operation;
 use crate::machine::environment;
 use crate::machine::idempotency::claims::ClaimsMark;
@@ -45,7 +45,7 @@ impl Requester {
         let issuer = catalog.issuer(caller.issuer())?;
         // The login for development passes claims on without a list.
         let has_claims = !issuer.claims.is_empty() || issuer.name == DEVELOPMENT_ISSUER;
-        (has_claims && catalog.load().version() >= ClusterVersion::TOKEN_RULES).then(|| {
+        has_claims.then(|| {
             ClaimsMark::new(&issuer.claims, &LastingClaims::from_json(caller.claims().as_bytes()).to_json())
         })
     }
@@ -57,9 +57,7 @@ impl Requester {
             return user.into();
         }
         let catalog = catalog.load();
-        // Nodes of earlier releases would take a packed principal for a name.
-        let has_roles = catalog.rules.settings.enabled && catalog.version() >= ClusterVersion::END_USERS;
-        match catalog.rules.users.get(user).filter(|_| has_roles) {
+        match catalog.rules.users.get(user).filter(|_| catalog.rules.settings.enabled) {
             Some(record) => principal::pack(CallerKind::Trusted, user, &record.roles, "").into(),
             None => user.into(),
         }

@@ -4,7 +4,7 @@
 
 use super::Router;
 use crate::error::{Error, Fault};
-use crate::id::{ClusterVersion, GroupId};
+use crate::id::GroupId;
 use crate::machine::batch::Operation;
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt};
 use crate::machine::session::DedupDecision;
@@ -28,7 +28,6 @@ impl Router {
             Err(why) if machine.is_read_elsewhere() || matches!(why, Error::NotLeader { .. }) => {}
             read => return read,
         }
-        self.catalog.check_version(ClusterVersion::STABLE_KEYS, "reads of stored outcomes").await?;
         let question = RpcMethod::StoredOutcome(Propose { group: machine.record.group, operation });
         match self.ask_any(&machine.record, question).await? {
             RpcResult::Done(()) => Ok(None),

@@ -15,6 +15,4 @@ pub struct RewindEffects {
     pub kept_timers: u64,
     #[prost(uint64, tag = "5")]
     pub leases: u64,
-    #[prost(bool, tag = "6")]
-    pub drops_kept_state: bool,
 }

@@ -8,10 +8,9 @@ use futures_util::{StreamExt, stream};
 
 use super::{AT_A_TIME, ROUND, Supervision};
 use crate::error::Error;
-use crate::id::{ClusterVersion, GroupId};
+use crate::id::GroupId;
 use crate::machine::clock_step::{self, ClockStep};
 use crate::machine::outcome::Outcome;
-use crate::machine::versions::Safeguards;
 use crate::messages::Consistency;
 use crate::node::background;
 use crate::node::cluster_clock::{MACHINE_OFFSET_MS_MAX, STEP_HOLD_MS, offset_ms};
@@ -36,7 +35,7 @@ impl Supervision {
             let now = self.context.cluster_clock.now();
             let is_due =
                 now.monotonic_ms >= due_ms || (offset_ms(now) - compared_offset_ms).abs() > BEHIND_MS_MAX / 2;
-            if is_due && self.catalog.load().version() >= ClusterVersion::AGREED_TIME {
+            if is_due {
                 let mut led = self.router.led_replicas();
                 // The machines in use come first.
                 led.sort_by_cached_key(|replica| Reverse(replica.read_state().at_ms));
@@ -81,7 +80,6 @@ impl Supervision {
         is_preview: bool,
     ) -> Result<RewindEffects, Error> {
         let machine = self.router.find_ready(name).await?;
-        self.catalog.check_version(ClusterVersion::AGREED_TIME, "rewinds").await?;
         if self.context.cluster_clock.pending_step_ms().is_some() {
             return Err(Error::FailedPrecondition(format!(
                 "most clocks have just jumped, and the cluster's time follows once that has lasted {} s: try \
@@ -120,7 +118,6 @@ impl Supervision {
             return Ok(RpcResult::Rewind(RewindEffects { cluster_time_ms, ..Default::default() }));
         }
         let ahead_ms = ahead_ms.unsigned_abs();
-        let keeps_state = self.catalog.load().version() >= ClusterVersion::ELAPSED_TIME;
         let count = move || {
             let (moved_timers, kept_timers) = clock_step::count_timers(&*state.view, cluster_time_ms)?;
             Ok(RpcResult::Rewind(RewindEffects {
@@ -129,8 +126,6 @@ impl Supervision {
                 moved_timers,
                 kept_timers,
                 leases: state.applied.leases.live,
-                drops_kept_state: !keeps_state
-                    && Safeguards::read(&*state.view)?.kept_at(cluster_time_ms + ahead_ms).is_some(),
             }))
         };
         background::blocking("counting timers", count).await?

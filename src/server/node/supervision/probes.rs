@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use super::{ROUND, Supervision};
 use crate::catalog::Catalog;
 use crate::error::Error;
-use crate::id::{ClusterVersion, GroupId, NodeId, ReplicaId};
+use crate::id::{GroupId, NodeId, ReplicaId};
 use crate::net::PeerCounters;
 use crate::node::cluster_clock::{ClockRound, offset_ms};
 use crate::node::rpc::{NodeVitals, RpcMethod, RpcResult};
@@ -106,9 +106,6 @@ impl Supervision {
     async fn probe(&self, peer: &PeerCounters, sent_ms: u64) -> Probe {
         if !peer.connected || peer.silent {
             return Probe::Unsent;
-        }
-        if peer.newest_version < ClusterVersion::AGREED_TIME {
-            return Probe::Answered(NodeVitals::default(), 0);
         }
         let answer = self.router.ask(peer.node, RpcMethod::Vitals(()), PROBE_TIMEOUT).await;
         let took_ms = self.now_ms() - sent_ms;

@@ -38,7 +38,7 @@ use super::replica::machine::Machine;
 use super::router::Router;
 use super::rpc::{RpcMethod, RpcResult, TablesAnswer, TablesCall, TablesQuery};
 use crate::error::Error;
-use crate::id::{ClusterVersion, NodeId};
+use crate::id::NodeId;
 use crate::machine::versions;
 use crate::messages::tables::{OpenSnapshotResponse, SnapshotId};
 use crate::messages::{Consistency, World};
@@ -119,7 +119,6 @@ impl Tables {
 
     async fn find(&self, name: &str) -> Result<Arc<Machine>, Error> {
         let machine = self.router.find_ready(name).await?;
-        self.catalog.check_version(ClusterVersion::TABLES, "the commands for tables").await?;
         if machine.world == World::Stored { Ok(machine) } else { Err(undescribed(name)) }
     }
 

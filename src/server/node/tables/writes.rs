@@ -9,14 +9,14 @@ use serde_json::Value;
 
 use super::{Tables, check_row_count, undescribed};
 use crate::error::Error;
-use crate::id::{ClusterVersion, Digest};
+use crate::id::Digest;
 use crate::interface::json_string;
-use crate::machine::idempotency::key::IdempotencyKey;
 use crate::machine::outcome::{HostCode, Outcome, Refusal};
 use crate::machine::table_editor::DELETION;
 use crate::machine::table_edits::{EditTerms, MODULE_CHANGED_CODE, ROW_DIGEST_BYTES, RowCondition};
 use crate::messages::tables::write_refusal::Cause;
 use crate::messages::tables::{WriteRefusal, WriteRequest, WriteResponse};
+use crate::node::commands::{Command, Once};
 use crate::node::requester::Requester;
 use crate::tables::{CONFLICT_CODE, DUPLICATE_CODE, Description, INDEX_NOT_READY_CODE, TableDescription};
 use crate::time;
@@ -46,10 +46,6 @@ impl Tables {
         }
         let machine = request.machine.as_str();
         self.find(machine).await?;
-        if kind == TableWrite::Purge || request.last_id > 0 || !request.conditions.is_empty() {
-            let feature = "conditions on rows, reserved ids and purges of removed tables";
-            self.catalog.check_version(ClusterVersion::EDIT_TERMS, feature).await?;
-        }
         // The command names the module, so a repetition after an upgrade has other bytes.
         let fingerprint =
             blake3::Hasher::new().update(&[kind as u8]).update(&request.encode_to_vec()).finalize();
@@ -57,11 +53,9 @@ impl Tables {
         let mut module = self.modules.confirmed_module(machine).await?;
         for attempt in 0..ATTEMPTS_MAX {
             let (json, terms) = self.prepare_write(kind, &request, module).await?;
-            let has_terms = self.catalog.load().version() >= ClusterVersion::EDIT_TERMS;
-            let command = if has_terms { terms.command(json.as_bytes()) } else { json.into() };
-            let key = IdempotencyKey { text: &text, fingerprint: Some(fingerprint) };
-            let (applied, reason) =
-                self.commands.apply_idempotent(&editor, machine, command, key, None).await?;
+            let once = Once::FingerprintedKey(text.clone(), Box::new(fingerprint));
+            let command = Command::new(terms.command(json.as_bytes()), once);
+            let (applied, reason) = self.commands.send(&editor, machine, command).await?;
             let Some(present) = other_module(&applied.outcome) else {
                 return response(applied.outcome, reason);
             };

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 use crate::error::Error;
-use crate::id::{ClusterVersion, Digest, Index};
+use crate::id::{Digest, Index};
 use crate::machine::versions::History;
 use crate::machine::view::Table;
 use crate::messages::Consistency;
@@ -57,7 +57,6 @@ impl Replays {
     /// Records a file on the first replica that has the range, beginning with this node's.
     pub async fn record(&self, query: ReplayQuery) -> Result<ReplayAnswer, Error> {
         check(&query)?;
-        self.catalog.check_version(ClusterVersion::ROLLBACKS, "replays").await?;
         let machine = self.router.find_ready(&query.machine).await?;
         let own = machine.record.replica_on(self.router.id()).map(|_| self.router.id());
         let (mut reasons, mut has_answer) = (Vec::<(Vec<String>, String)>::new(), false);

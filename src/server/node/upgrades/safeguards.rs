@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use super::versions::{CHECKS_MAX, Versions};
 use crate::error::Error;
-use crate::id::{ClusterVersion, Digest, GroupId};
+use crate::id::{Digest, GroupId};
 use crate::machine::outcome::Outcome;
 use crate::machine::versions::{History, Rollback, Safeguards, VersionAct, progress_row};
 use crate::messages::Consistency;
@@ -165,8 +165,7 @@ impl SafeguardTasks {
             ) => {
                 tracing::error!(machine = name, %why, "the guard cannot return to the previous module");
                 // Only the data is likely to change.
-                let retries = matches!(why, Error::FailedPrecondition(_))
-                    && self.catalog.load().version() >= ClusterVersion::TESTED_WRITES;
+                let retries = matches!(why, Error::FailedPrecondition(_));
                 let failure = Rollback { retries, ..failure };
                 self.router.propose_here(group, &VersionAct::Rollback(failure).into()).await.map(drop)
             }

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use crate::error::Error;
-use crate::id::{ClusterVersion, Digest};
+use crate::id::Digest;
 use crate::machine::versions::History;
 use crate::messages::World;
-use crate::node::local_catalog::LocalCatalog;
 use crate::node::modules::Modules;
 use crate::node::replica::machine::Machine;
 use crate::tables::build::can_build_ahead;
@@ -27,10 +26,8 @@ pub(super) async fn compare(
 }
 
 /// Whether a change to this module has its indexes built before.
-pub(super) fn builds_ahead(catalog: &LocalCatalog, machine: &Machine, next: &Schema) -> bool {
-    machine.world == World::Stored
-        && catalog.load().version() >= ClusterVersion::INDEX_BUILDS
-        && next.description.as_deref().is_some_and(can_build_ahead)
+pub(super) fn builds_ahead(machine: &Machine, next: &Schema) -> bool {
+    machine.world == World::Stored && next.description.as_deref().is_some_and(can_build_ahead)
 }
 
 /// Lets an upgrade after a rollback of the code use the values that the undone module has written, and one

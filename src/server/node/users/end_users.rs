@@ -8,7 +8,6 @@ use crate::access::v1::{EraseRequest, EraseResponse, UserBan};
 use crate::access::{self, RulesChange};
 use crate::catalog::BanChange;
 use crate::error::Error;
-use crate::id::ClusterVersion;
 use crate::machine::batch::Act;
 use crate::machine::erasure::{ErasedPart, ErasureStep};
 use crate::machine::outcome::Outcome;
@@ -47,7 +46,6 @@ impl Users {
     }
 
     async fn change_bans(&self, requester: &Requester, change: BanChange) -> Result<Vec<String>, Error> {
-        self.catalog.check_version(ClusterVersion::ERASURE, "bans").await?;
         let (_, index) = self.router.command_catalog(requester, change.command()).await?;
         self.reports.wait_catalog_applied(index).await
     }

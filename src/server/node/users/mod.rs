@@ -93,14 +93,6 @@ impl Users {
         action: RulesChange,
     ) -> Result<Vec<String>, Error> {
         self.refuse_end_user(&action)?;
-        let (version, feature) = match &action {
-            RulesChange::LimitUser(limits) if limits.leases_max.or(limits.state_bytes_max).is_some() => {
-                (ClusterVersion::BACKUPS, "limits on the leases and the state of users")
-            }
-            RulesChange::LimitUser(_) => (ClusterVersion::LIMITS, "limits of users"),
-            _ => (ClusterVersion::USERS, "users"),
-        };
-        self.catalog.check_version(version, feature).await?;
         let change = Change::Access(access::Change { action: Some(action) });
         let (_, index) = self.router.command_catalog(requester, change.command()).await?;
         self.reports.wait_catalog_applied(index).await

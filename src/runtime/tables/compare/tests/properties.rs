@@ -49,11 +49,10 @@ fn play_chain(seed: u64, tally: &mut Tally) {
         assert!(is_harmless || !found.is_empty(), "accepted: {}", case());
         let is_noticed =
             |pattern: &WritePattern| pattern.matches(Some(&row_key(0)), late.to_string().as_bytes());
-        let trips = |version| change.write_patterns(version).iter().any(is_noticed);
-        let (coarse, precise) = (trips(ClusterVersion::TABLES), trips(ClusterVersion::NEWEST));
-        assert!(is_kept(&old, &new, &late) || coarse && precise, "late: {}", case());
+        let trips = change.write_patterns().iter().any(is_noticed);
+        assert!(is_kept(&old, &new, &late) || trips, "late: {}", case());
         let is_found = !change.search(&view_of([&late]), &|| false).unwrap().is_empty();
-        assert!(is_found || !precise, "needlessly tripped: {}", case());
+        assert!(is_found || !trips, "needlessly tripped: {}", case());
         let has_stale = found.iter().any(|loss| loss.contains("an earlier module left"));
         assert!(has_stale || found.iter().all(|loss| possible.contains(loss)), "unforeseen: {}", case());
         if rows.iter().any(|row| new.read(row, "").is_none()) {

@@ -17,7 +17,7 @@ use sha2::{Digest, Sha256};
 use super::tokens::{DevUser, TokenKind};
 use super::{DevLogin, OauthError, issuer, json_response};
 use crate::api::http::v1::input::{QueryString, shown};
-use crate::api::sites::is_same_origin;
+use crate::api::origins::is_same_origin;
 use crate::error::Error;
 use crate::time::{self, Clock};
 

@@ -30,7 +30,7 @@ use super::v1::input::{self, BodyLimit, QueryString, shown};
 use crate::access::{DEVELOPMENT_CLAIMS_HEADER, Issuer};
 use crate::api::bodies::IncompleteBodies;
 use crate::api::local_clients::{check_local, is_loopback};
-use crate::api::sites::{Sites, addressee, header_text};
+use crate::api::origins::{Sites, addressee, header_text};
 use crate::api::socket::ClientInfo;
 use crate::api::{ServiceContext, audit};
 use crate::error::Error;

@@ -11,7 +11,7 @@ use futures_util::{StreamExt, stream};
 
 use super::store::SiteStore;
 use crate::access::v1::{SiteContent, SiteFile};
-use crate::api::sites::header_text;
+use crate::api::origins::header_text;
 use crate::bindings::site::{CHUNK_BYTES, content_type, hash_of};
 use crate::error::Error;
 use crate::gzip;

@@ -18,7 +18,7 @@ use percent_encoding::percent_decode_str;
 use self::file::FileRequest;
 use self::store::SiteStore;
 use crate::api::auth::without_internals;
-use crate::api::sites::{addressee, header_text, host_of};
+use crate::api::origins::{addressee, header_text, host_of};
 use crate::bindings::site::{self, SiteTarget};
 use crate::error::Error;
 use crate::memory;

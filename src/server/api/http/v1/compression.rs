@@ -6,7 +6,7 @@ use axum::http::{HeaderValue, header};
 use axum::response::Response;
 
 use super::Admitted;
-use crate::api::sites::header_text;
+use crate::api::origins::header_text;
 use crate::api::unsent::UnsentCounter;
 use crate::gzip::{self, GzipStream};
 use crate::node::EncodedAnswer;

@@ -100,7 +100,7 @@ impl Admitted<'_> {
         let spec = WatchSpec { from: from.map(|id| Revision(id.revision)), ..WatchSpec::of(span) };
         let watch = context.node.watch_same(machine, expected, spec).await?;
         let machine_id = watch.machine_id();
-        let id_suffix = if context.node.has_machine_ids() { format!(".{machine_id}") } else { String::new() };
+        let id_suffix = format!(".{machine_id}");
         let first = EventId::first_of(watch.first());
         let next = from.map_or(first, |from| from.max(first));
         let opening = format!("event: ready\nid: {next}{id_suffix}\ndata: {{}}\n\n");

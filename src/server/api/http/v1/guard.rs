@@ -10,7 +10,7 @@ use tonic::Code;
 
 use crate::api::ServiceContext;
 use crate::api::local_clients::{self, Protocol};
-use crate::api::sites::{Sites, header_text, is_same_origin};
+use crate::api::origins::{Sites, header_text, is_same_origin};
 use crate::api::socket::ClientInfo;
 use crate::error::Error;
 

@@ -8,35 +8,30 @@
 //!
 //! # Layout
 //! - `guard`: which clients and which pages are served; `route`: paths and methods
-//! - `environments`: the environment that a site selects
 //! - `input`: reads bodies, headers and query strings; `problem`: writes errors; `compression`: gzip
 //! - `calls`: commands and queries; `batch`: many of them in one request
-//! - `exactly_once`: the headers for keys and sessions; `hooks`: signed webhooks of other services
+//! - `exactly_once`: the headers for keys and sessions
 //! - `resources`: logins, leases and sessions; `events`: event streams
 //! - `live`: live queries; `live_request`: reads their requests; `members`: takes a JSON object apart
 //! - `sockets`: live queries and events on a WebSocket; `websocket`: its messages and time limits
-//! - `routed`: the routes of applications; `routed_response`: their responses
-//! - `openapi`: describes a machine; `openapi_routes`: and its routes; `schema`: its types as JSON Schema
+//! - `applications`: hooks, routes and environments
+//! - `openapi`: describes a machine;  `schema`: its types as JSON Schema
 
+mod applications;
 mod batch;
 mod calls;
 mod compression;
-mod environments;
 mod events;
 mod exactly_once;
 mod guard;
-mod hooks;
 pub mod input;
 mod live;
 mod live_request;
 mod members;
 mod openapi;
-mod openapi_routes;
 mod problem;
 mod resources;
 mod route;
-mod routed;
-mod routed_response;
 mod schema;
 mod sockets;
 mod websocket;
@@ -49,12 +44,13 @@ use axum::http::{HeaderValue, Method, Request, StatusCode, header};
 use axum::response::Response;
 use tonic::Code;
 
+use self::applications::routed::RouteCall;
+pub use self::applications::routed::RoutedRequest;
+use self::applications::{environments, hooks, openapi_routes};
 pub use self::guard::ApiGuard;
 use self::input::BodyLimit;
 use self::problem::Problem;
 use self::route::{MachineAction, Route};
-use self::routed::RouteCall;
-pub use self::routed::RoutedRequest;
 pub use self::sockets::SocketUpgrade;
 use super::connections::{Busy, HttpConnection};
 use crate::api::audit::AuditEntry;

@@ -26,7 +26,7 @@ use super::websocket::{self, SocketEnd, WebSocket};
 use super::{Admitted, HttpApi, code_of, environments, live_request};
 use crate::api::audit;
 use crate::api::http::connections::HttpConnection;
-use crate::api::sites::header_text;
+use crate::api::origins::header_text;
 use crate::error::Error;
 use crate::node::EncodedUpdate;
 use crate::proto::MACHINE_ID;

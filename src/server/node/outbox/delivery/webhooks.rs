@@ -137,8 +137,7 @@ impl Deliveries {
         let Some(request) = &entry.request else {
             return Ok(Some(step_after(attempt, entry, is_in_doubt, claim)));
         };
-        let has_version = self.catalog.load().version() >= ClusterVersion::SINGLE_ATTEMPTS;
-        let keeps_response = has_version && has_room_for_response(sender);
+        let keeps_response = has_room_for_response(sender);
         let facts = AttemptFacts { is_in_doubt, claim, keeps_response };
         Ok(Some(requests::step_after(attempt, entry, request, facts)))
     }

@@ -15,7 +15,6 @@ use crate::access::CREDENTIAL_HEADERS;
 use crate::access::v1::OauthClient;
 use crate::catalog::{self, Destination, DestinationChange, Header, NAME_BYTES_MAX};
 use crate::error::Error;
-use crate::id::ClusterVersion;
 use crate::machine::environment;
 use crate::node::base::Base;
 use crate::node::local_catalog::LocalCatalog;
@@ -59,16 +58,7 @@ impl Destinations {
     pub async fn set(&self, mut new: Destination, keeps_secrets: bool) -> Result<(bool, Vec<String>), Error> {
         let _changing = self.changing.lock().await;
         let former = self.find(&new.name).await?;
-        self.catalog.check_environment(&new.name).await?;
-        if new.masking.is_none() && former.as_ref().is_some_and(|it| it.options().needs_version_11()) {
-            return Err(Error::FailedPrecondition(format!(
-                "the destination {:?} has options that this client does not know, and would drop: use the \
-                 program of the nodes' release",
-                new.name
-            )));
-        }
         check_encryption(&new).map_err(Error::Invalid)?;
-        self.check_version(&mut new).await?;
         if let Some(former) = former.as_ref().filter(|_| keeps_secrets) {
             new.secrets.clone_from(&former.secrets);
         }
@@ -82,7 +72,6 @@ impl Destinations {
     /// Checks a destination, and returns the one that it would replace.
     pub async fn replaced_by(&self, new: &mut Destination) -> Result<Option<Arc<Destination>>, Error> {
         check(new).and_then(|()| check_encryption(new)).map_err(Error::Invalid)?;
-        self.check_version(new).await?;
         self.find(&new.name).await
     }
 
@@ -131,17 +120,7 @@ impl Destinations {
         Ok(self.catalog.load().destinations.get(name).cloned())
     }
 
-    async fn check_version(&self, destination: &mut Destination) -> Result<(), Error> {
-        // Without that list, the responses are masked as those of the cluster's other destinations are.
-        if self.catalog.load().version() < ClusterVersion::SINGLE_ATTEMPTS {
-            destination.masking.take_if(|masking| !masking.is_stated);
-        }
-        let (version, feature) = destination.needed_version();
-        self.catalog.check_version(version, feature).await
-    }
-
     async fn catch_up(&self) -> Result<(), Error> {
-        self.catalog.check_version(ClusterVersion::MESSAGES, "destinations").await?;
         self.router.confirm_catalog().await
     }
 

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::error::{Error, Fault};
-use crate::id::{ClusterVersion, GroupId};
+use crate::id::GroupId;
 use crate::machine::outbox::{Ids, STEP_ENTRIES_MAX, Step};
 use crate::machine::outcome::Outcome;
 use crate::messages::{Consistency, OutboxChange, OutboxPage, OutboxStatus, OutboxSweep, UnattendedCrashes};
@@ -25,7 +25,6 @@ use crate::node::background;
 use crate::node::base::Base;
 use crate::node::config::NodeConfig;
 use crate::node::lifecycle::Lifecycle;
-use crate::node::local_catalog::LocalCatalog;
 use crate::node::replica::machine::OpenMachine;
 use crate::node::replica::registry::Registry;
 use crate::node::requester::Requester;
@@ -51,7 +50,6 @@ pub enum Repair {
 pub(in crate::node) struct Outboxes {
     config: Arc<NodeConfig>,
     registry: Arc<Registry>,
-    catalog: Arc<LocalCatalog>,
     lifecycle: Arc<Lifecycle>,
     router: Arc<Router>,
 }
@@ -61,7 +59,6 @@ impl Outboxes {
         Outboxes {
             config: base.config.clone(),
             registry: base.registry.clone(),
-            catalog: base.catalog.clone(),
             lifecycle: base.lifecycle.clone(),
             router: router.clone(),
         }
@@ -69,8 +66,7 @@ impl Outboxes {
 
     /// A machine's outbox and crashes, as far as they can be known at once. Wakes no Raft group.
     pub async fn describe(&self, machine: &str) -> (Option<OutboxStatus>, Option<UnattendedCrashes>) {
-        let is_supported = self.catalog.load().version() >= ClusterVersion::MESSAGES;
-        let found = self.registry.get(machine).filter(|found| is_supported && found.record.ready);
+        let found = self.registry.get(machine).filter(|found| found.record.ready);
         let Some(found) = found else { return (None, None) };
         let local = found.open.as_deref().ok().and_then(|open| read(open, None).ok());
         // Only the leader knows the obstacles of an outbox.
@@ -130,7 +126,6 @@ impl Outboxes {
     }
 
     async fn find(&self, machine: &str) -> Result<GroupId, Error> {
-        self.catalog.check_version(ClusterVersion::MESSAGES, "outboxes").await?;
         Ok(self.router.find_ready(machine).await?.record.group())
     }
 

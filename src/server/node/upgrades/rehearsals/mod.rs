@@ -22,7 +22,7 @@ use tokio::sync::{Notify, watch};
 use self::job::RehearsalJob;
 use super::schemas;
 use crate::error::Error;
-use crate::id::{ClusterVersion, Digest, NodeId};
+use crate::id::{Digest, NodeId};
 use crate::interface::breaking_changes;
 use crate::machine::view::MemoryView;
 use crate::messages::Consistency;
@@ -170,7 +170,6 @@ impl Rehearsals {
                 "{count} invariants, the limit is {INVARIANTS_MAX}: combine some"
             )));
         }
-        self.catalog.check_version(ClusterVersion::ROLLBACKS, "rehearsals").await?;
         let world = self.modules.find_module(module).await?.world;
         let machine = self.router.find_ready(name).await?;
         if world != machine.world {
@@ -229,7 +228,6 @@ impl Rehearsals {
         if node == self.id {
             return self.answer(call).await;
         }
-        self.catalog.check_version(ClusterVersion::ROLLBACKS, "rehearsals").await?;
         match self.router.ask(node, RpcMethod::Rehearsal(call), timeout).await {
             Ok(RpcResult::Rehearsal(answer)) => Ok(*answer),
             Ok(_) | Err(Error::NotLeader { .. } | Error::Unknown(_)) => Err(Error::Unavailable(format!(
@@ -398,8 +396,7 @@ impl Rehearsals {
         let fuel = settings.query.fuel.saturating_mul(INVARIANT_FUEL_FACTOR);
         let settings = GuestSettings { query: Budget::new(fuel, INVARIANT_TIME), ..settings };
         let larger = MachineComponents::new(self.module_cache.clone(), record.seed_group(), world, settings);
-        let is_built_ahead =
-            present != module && schemas::builds_ahead(&self.catalog, &machine, &change.next);
+        let is_built_ahead = present != module && schemas::builds_ahead(&machine, &change.next);
         let read_rows =
             is_built_ahead.then(|| self.row_reader(&machine, module, &change.next)).transpose()?;
         let candidate = Candidate {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::{Versions, digest};
 use crate::error::Error;
-use crate::id::{ClusterVersion, Digest};
+use crate::id::Digest;
 use crate::interface::breaking_changes;
 use crate::machine::batch::Upgrade;
 use crate::machine::outcome::Outcome;
@@ -194,11 +194,10 @@ impl Versions {
             });
         }
         if check.change.next.has_indexes() && !check.builds_ahead {
-            index_builds = self.read_data(&check, None).await?.unwrap_or_default().index_builds;
+            index_builds = self.read_data(&check, None).await?.index_builds;
         }
         let undone = last_change.as_ref().unwrap_or(&check.change);
-        let is_one_way =
-            undone.indexes_differ() && !schemas::builds_ahead(&self.catalog, &found, &undone.present);
+        let is_one_way = undone.indexes_differ() && !schemas::builds_ahead(&found, &undone.present);
         Ok(TableComparison { change: check.change, last_change, losses, index_builds, is_one_way })
     }
 
@@ -260,9 +259,6 @@ impl Versions {
 
     /// `None` without a previous module, or if the cluster no longer has it.
     async fn last_change(&self, machine: &Machine, module: Digest) -> Result<Option<SchemaChange>, Error> {
-        if self.catalog.load().version() < ClusterVersion::ROLLBACKS {
-            return Ok(None);
-        }
         let status = self.read(machine, VersionsQuery::default()).await?.status;
         match status.previous_module.parse::<Digest>().ok() {
             Some(previous) if self.modules.module(previous).is_ok() => {
@@ -274,9 +270,6 @@ impl Versions {
 
     /// The module after all changes that were acknowledged.
     async fn present_module(&self, machine: &Machine) -> Result<Digest, Error> {
-        if self.catalog.load().version() < ClusterVersion::ROLLBACKS {
-            return Ok(machine.module);
-        }
         let status = self.read_even_halted(machine, VersionsQuery::default()).await?.status;
         if status.rolling_back { Err(rolling_back()) } else { digest(&status.module) }
     }
@@ -292,7 +285,7 @@ impl Versions {
         let change = schemas::compare(&self.modules, present, next, switch).await?;
         let (present, next) = (present.map(|present| present.to_string()), next.to_string());
         let query = DataQuery { present, next, switch: switch as i32, cursor: None };
-        let builds_ahead = schemas::builds_ahead(&self.catalog, machine, &change.next);
+        let builds_ahead = schemas::builds_ahead(machine, &change.next);
         Ok(DataCheck { machine: machine.clone(), query, change, builds_ahead })
     }
 
@@ -302,8 +295,8 @@ impl Versions {
         if accepts_data_loss || !check.change.is_described() {
             return Ok(0);
         }
-        let (patterns, mut tripwire) = (check.change.write_patterns(self.catalog.load().version()), 0);
-        if !patterns.is_empty() && self.has_tripwires(&check.machine) {
+        let (patterns, mut tripwire) = (check.change.write_patterns(), 0);
+        if !patterns.is_empty() && check.machine.world == World::Stored {
             tripwire = self.set_tripwire(&check.machine, patterns).await?;
         }
         let losses = self.losses(check).await?;
@@ -389,37 +382,26 @@ impl Versions {
         }
     }
 
-    fn has_tripwires(&self, machine: &Machine) -> bool {
-        machine.world == World::Stored && self.catalog.load().version() >= ClusterVersion::TABLES
-    }
-
     async fn losses(&self, check: &DataCheck) -> Result<Vec<String>, Error> {
         let (mut losses, mut cursor) = (BTreeSet::new(), Some(Vec::new()));
-        if !self.has_tripwires(&check.machine) {
+        if check.machine.world != World::Stored {
             losses.extend(check.change.imminent_losses());
         }
         while cursor.is_some() && losses.len() < LOSSES_MAX {
-            let Some(page) = self.read_data(check, cursor).await? else {
-                return Ok(check.change.possible_losses());
-            };
+            let page = self.read_data(check, cursor).await?;
             losses.extend(page.losses);
             cursor = page.next;
         }
         Ok(losses.into_iter().take(LOSSES_MAX).collect())
     }
 
-    /// `None` if the replica is of an earlier release.
-    async fn read_data(
-        &self,
-        check: &DataCheck,
-        cursor: Option<Vec<u8>>,
-    ) -> Result<Option<DataAnswer>, Error> {
-        if self.catalog.load().version() < ClusterVersion::ROLLBACKS {
-            return Ok(None);
-        }
+    async fn read_data(&self, check: &DataCheck, cursor: Option<Vec<u8>>) -> Result<DataAnswer, Error> {
         let data = Some(Box::new(DataQuery { cursor, ..check.query.clone() }));
         let answer = self.read(&check.machine, VersionsQuery { data, ..VersionsQuery::default() }).await?;
-        Ok(answer.data.map(|data| *data))
+        answer
+            .data
+            .map(|data| *data)
+            .ok_or_else(|| Error::Unknown("a replica has not checked the data".into()))
     }
 
     /// Answers a query from the replica on this node.

@@ -2,7 +2,6 @@
 
 use super::Versions;
 use crate::error::Error;
-use crate::id::ClusterVersion;
 use crate::machine::versions;
 use crate::messages::{ExternalEffects, OutboxEffects};
 use crate::node::rpc::{EffectsOf, LocalEffects, VersionsQuery};
@@ -11,14 +10,12 @@ impl Versions {
     /// The effects that the deletion of a machine would have.
     pub async fn preview_deletion(&self, name: &str) -> Result<ExternalEffects, Error> {
         let found = self.router.find_in_catalog(name).await?;
-        if !found.record.ready || self.catalog.load().version() < ClusterVersion::MESSAGES {
+        if !found.record.ready {
             return Ok(ExternalEffects::default());
         }
-        self.effects(name, EffectsOf::Deletion).await?.ok_or_else(|| {
-            Error::FailedPrecondition(
-                "a replica of an earlier release has answered: upgrade Statehouse on all nodes".into(),
-            )
-        })
+        self.effects(name, EffectsOf::Deletion)
+            .await?
+            .ok_or_else(|| Error::Unknown("a replica has not counted the effects".into()))
     }
 
     /// The effects that the rollback of a machine's state has had.

@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 
 use super::{Versions, digest};
 use crate::error::Error;
-use crate::id::{ClusterVersion, Digest, NodeId};
+use crate::id::{Digest, NodeId};
 use crate::machine::outcome::Outcome;
 use crate::messages::World;
 use crate::node::background;
@@ -45,8 +45,6 @@ impl Versions {
                 "the machine {name:?} was not upgraded and keeps its present component: {why}"
             ))
         };
-        let has_stand_ins = self.catalog.load().version() >= ClusterVersion::STAND_INS;
-        let way = if has_stand_ins { HandoverWay::StandInFirst } else { HandoverWay::BytesFirst };
         let check = |answer: &HandoverAnswer| match (&answer.refusal, &answer.loss) {
             (Some(why), _) => Err(refusal(why)),
             (None, Some(loss)) if !options.accepts_data_loss => Err(Error::FailedPrecondition(format!(
@@ -55,7 +53,10 @@ impl Versions {
             ))),
             (None, _) => Ok(()),
         };
-        let query = HandoverQuery { argument: Some(argument), ..HandoverQuery::new(module, way) };
+        let query = HandoverQuery {
+            argument: Some(argument),
+            ..HandoverQuery::new(module, HandoverWay::StandInFirst)
+        };
         let (asked, answer) = self.try_handover(machine, query).await?;
         check(&answer)?;
         let Some(replacement) = answer.replacement else { return Ok(false) };
@@ -63,9 +64,6 @@ impl Versions {
             // The upgrade names the module that has come in between.
             return Ok(false);
         }
-        self.catalog
-            .check_version(ClusterVersion::STAND_INS, "corrected modules for faulty snapshots")
-            .await?;
         // The other replicas have other snapshots and applied indexes.
         let query = HandoverQuery::new(module, HandoverWay::OnlyStandIn);
         let others = self.ask_replicas(machine, query.clone(), Some(asked)).await;
@@ -115,7 +113,7 @@ impl Versions {
         machine: &Machine,
         query: HandoverQuery,
     ) -> Result<(NodeId, HandoverAnswer), Error> {
-        if machine.world == World::Stored || self.catalog.load().version() < ClusterVersion::ROLLBACKS {
+        if machine.world == World::Stored {
             return Ok((self.router.id(), HandoverAnswer::default()));
         }
         let query = VersionsQuery { handover: Some(Box::new(query)), ..VersionsQuery::default() };

@@ -25,7 +25,7 @@ pub(super) use self::data::CHECKS_MAX;
 pub(crate) use self::data::TableComparison;
 use self::reading::Reading;
 use crate::error::{Error, Fault};
-use crate::id::{ClusterVersion, Digest, GroupId, Index};
+use crate::id::{Digest, GroupId, Index};
 use crate::interface::breaking_changes;
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::machine::versions::{self, Cause, History, KeptState, Rollback, VersionAct};
@@ -92,8 +92,7 @@ impl Versions {
     /// A machine's status at `index` or later; `None` if it has neither a history nor a rule for instances,
     /// or if no replica answers at once. Wakes no Raft group.
     pub async fn describe(&self, name: &str, index: Index) -> Option<VersionStatus> {
-        let is_supported = self.catalog.load().version() >= ClusterVersion::ROLLBACKS;
-        let found = self.registry.get(name).filter(|found| is_supported && found.record.ready)?;
+        let found = self.registry.get(name).filter(|found| found.record.ready)?;
         let query = VersionsQuery { min_index: Some(index.0), ..VersionsQuery::default() };
         let answer = tokio::time::timeout(DESCRIBE_TIMEOUT, self.read(&found, query)).await.ok()?.ok()?;
         Some(answer.status)
@@ -113,10 +112,6 @@ impl Versions {
 
     /// Refuses an upgrade that would undo the work of the last one's safeguards, or make rows unreadable.
     pub async fn check_upgrade(&self, name: &str, module: Digest) -> Result<(), Error> {
-        let version = self.catalog.load().version();
-        if version < ClusterVersion::ROLLBACKS {
-            return Ok(());
-        }
         let found = self.find(name).await?;
         let VersionsAnswer { status, has_table_versions, .. } =
             self.read_even_halted(&found, VersionsQuery::default()).await?;
@@ -130,10 +125,13 @@ impl Versions {
             let next_module = Some(module.to_string());
             self.read(&found, VersionsQuery { next_module, ..VersionsQuery::default() }).await?;
         }
-        let Some(harm) = harm_of_upgrade(&status, &module.to_string(), version) else { return Ok(()) };
+        let Some(alarm) = status.alarm.filter(|alarm| alarm.module == module.to_string()) else {
+            return Ok(());
+        };
         Err(Error::FailedPrecondition(format!(
-            "the machine {name:?} was not upgraded, because {harm}: see `statehouse machine history {name}`, \
-             and give --force to upgrade anyway"
+            "the machine {name:?} was not upgraded, because this module fired its guard at index {}: see \
+             `statehouse machine history {name}`, and give --force to upgrade anyway",
+            alarm.index
         )))
     }
 
@@ -371,7 +369,6 @@ impl Versions {
     }
 
     async fn find(&self, name: &str) -> Result<Arc<Machine>, Error> {
-        self.catalog.check_version(ClusterVersion::ROLLBACKS, "histories, rollbacks and guards").await?;
         self.router.find_ready(name).await
     }
 
@@ -465,40 +462,6 @@ fn check_next_module(machine: &Machine, module: Digest) -> Result<(), Error> {
     )))
 }
 
-/// Why a machine should not be upgraded to `module`, if there is a reason.
-fn harm_of_upgrade(status: &VersionStatus, module: &str, version: ClusterVersion) -> Option<String> {
-    if let Some(alarm) = status.alarm.as_ref().filter(|alarm| alarm.module == module) {
-        return Some(format!("this module fired its guard at index {}", alarm.index));
-    }
-    // From that version on, the machine itself holds on to a state that it needs.
-    let kept = status.kept_state.as_ref().filter(|_| version < ClusterVersion::REPETITIONS)?;
-    let is_repeated = status.module == module && kept.module != module;
-    (is_repeated || kept.index != status.last_index || status.alarm.is_some()).then(|| {
-        let cause = if is_repeated { "it runs this module already" } else { "its last upgrade went wrong" };
-        format!("{cause}, and the upgrade would discard the state from before index {}", kept.index)
-    })
-}
-
 fn digest(text: &str) -> Result<Digest, Error> {
     text.parse().map_err(|_| Error::Unavailable(format!("a replica names the module {text:?}: try again")))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::messages::KeptStateStatus;
-
-    #[test]
-    fn a_cluster_of_version_8_refuses_the_upgrades_that_would_discard_a_needed_state() {
-        let kept_state = Some(KeptStateStatus { index: 5, module: "a".into(), ..KeptStateStatus::default() });
-        let upgraded =
-            VersionStatus { module: "b".into(), last_index: 5, kept_state, ..VersionStatus::default() };
-        let rolled_back = VersionStatus { module: "a".into(), last_index: 6, ..upgraded.clone() };
-        for (status, module, is_refused) in
-            [(&upgraded, "b", true), (&upgraded, "c", false), (&rolled_back, "c", true)]
-        {
-            assert_eq!(harm_of_upgrade(status, module, ClusterVersion::ROLLBACKS).is_some(), is_refused);
-            assert_eq!(harm_of_upgrade(status, module, ClusterVersion::REPETITIONS), None);
-        }
-    }
 }

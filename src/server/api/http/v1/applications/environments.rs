@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use axum::http::request::Parts;
 
-use super::input::shown;
 use crate::access::Binding;
-use crate::api::sites::{addressee, header_text, host_of, is_same_origin};
+use crate::api::http::v1::input::shown;
+use crate::api::origins::{addressee, header_text, host_of, is_same_origin};
 use crate::api::socket::ClientInfo;
 use crate::error::Error;
 use crate::machine::environment;

@@ -10,16 +10,16 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::Response;
 
-use super::input::{self, BodyLimit, shown};
-use super::problem::{self, Problem};
-use super::route::check_method;
-use super::{HttpApi, JSON, code_of, response};
 use crate::access::v1::ResponseOccasion;
 use crate::api::audit;
 use crate::api::auth::without_internals;
 use crate::api::bodies::IncompleteBodies;
 use crate::api::http::connections::HttpConnection;
-use crate::api::sites::addressee;
+use crate::api::http::v1::input::{self, BodyLimit, shown};
+use crate::api::http::v1::problem::{self, Problem};
+use crate::api::http::v1::route::check_method;
+use crate::api::http::v1::{HttpApi, JSON, code_of, response};
+use crate::api::origins::addressee;
 use crate::bindings::HookRequest;
 use crate::bindings::schemes::{SenderResponse, response_to};
 use crate::bindings::signatures::{self, HookFault};
@@ -30,7 +30,7 @@ pub const PREFIX: &str = "/v1/hooks/";
 
 impl HttpApi {
     /// Answers a request to a hook, and writes it to the audit log.
-    pub(super) async fn receive_event(
+    pub(in crate::api::http::v1) async fn receive_event(
         &self,
         connection: &Arc<HttpConnection>,
         head: &Parts,

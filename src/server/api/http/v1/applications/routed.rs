@@ -12,17 +12,18 @@ use axum::response::Response;
 use percent_encoding::percent_decode_str;
 use tonic::Code;
 
-use super::calls::take_consistency;
-use super::input::{BodyLimit, QueryString, shown};
-use super::problem::Problem;
-use super::route::{self, MachineAction};
+use super::environments;
 use super::routed_response::{self, ResponseShape};
-use super::{Admitted, HttpApi, code_of, compression, environments};
 use crate::access::v1::{Route, Routes};
 use crate::access::{Binding, Segment};
 use crate::api::audit;
 use crate::api::http::connections::HttpConnection;
-use crate::api::sites::{addressee, header_text, host_of};
+use crate::api::http::v1::calls::take_consistency;
+use crate::api::http::v1::input::{BodyLimit, QueryString, shown};
+use crate::api::http::v1::problem::Problem;
+use crate::api::http::v1::route::{self, MachineAction};
+use crate::api::http::v1::{Admitted, HttpApi, code_of, compression};
+use crate::api::origins::{addressee, header_text, host_of};
 use crate::bindings::routes::{METHODS, RouteArguments, is_own_path};
 use crate::error::Error;
 use crate::interface::{Function, FunctionKind};
@@ -42,7 +43,7 @@ pub struct RoutedRequest {
 
 /// A request with its route.
 #[derive(Clone, Copy)]
-pub(super) struct RouteCall<'a> {
+pub(in crate::api::http::v1) struct RouteCall<'a> {
     pub api: &'a Routes,
     pub route: &'a Route,
     pub segments: &'a [String],
@@ -205,7 +206,7 @@ impl HttpApi {
 
 impl Admitted<'_> {
     /// Calls the function of a route.
-    pub(super) async fn call_routed(
+    pub(in crate::api::http::v1) async fn call_routed(
         &self,
         call: RouteCall<'_>,
         (kind, function): (FunctionKind, &Function),

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use super::JSON;
-use super::openapi::{command_parameters, query_parameter};
-use super::problem::PROBLEM;
-use super::schema::{Direction, Schemas, described};
 use crate::access::Segment;
 use crate::access::v1::{ResponseKind, Route, Routes};
+use crate::api::http::v1::JSON;
+use crate::api::http::v1::openapi::{command_parameters, query_parameter};
+use crate::api::http::v1::problem::PROBLEM;
+use crate::api::http::v1::schema::{Direction, Schemas, described};
 use crate::bindings::routes::{error_cases, error_status, function_of, parameter_of, styled};
 use crate::interface::{Field, Function, Interface, Type};
 

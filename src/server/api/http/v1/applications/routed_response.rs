@@ -7,10 +7,10 @@ use axum::http::response::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 
-use super::problem::{PROBLEM, Problem};
 use super::routed::RouteCall;
-use super::{Admitted, JSON};
 use crate::access::v1::{JsonStyle, ResponseKind, Route, Routes};
+use crate::api::http::v1::problem::{PROBLEM, Problem};
+use crate::api::http::v1::{Admitted, JSON};
 use crate::bindings::routes::{
     Restyler, WholeResponse, error_cases, error_status, fill_error_body, split_case, styled,
 };
@@ -18,24 +18,24 @@ use crate::error::Error;
 use crate::interface::{Function, Interface, json_members, json_string};
 
 /// A response whose body is in memory.
-pub(super) type CollectedResponse = (Parts, Bytes);
+pub(in crate::api::http::v1) type CollectedResponse = (Parts, Bytes);
 
 /// The parts of an application that decide the form of a response.
 #[derive(Clone, Copy)]
-pub(super) struct ResponseShape<'a> {
+pub(in crate::api::http::v1) struct ResponseShape<'a> {
     pub api: &'a Routes,
     pub route: Option<&'a Route>,
     /// Absent for an error of the host.
     pub function: Option<&'a Function>,
 }
 
-pub(super) async fn collect(response: Response) -> CollectedResponse {
+pub(in crate::api::http::v1) async fn collect(response: Response) -> CollectedResponse {
     let (head, body) = response.into_parts();
     (head, to_bytes(body, usize::MAX).await.expect("the response of a call is in memory"))
 }
 
 /// Names the application's word before tokens in a challenge.
-pub(super) fn name_token_prefix(response: &mut Response, prefix: &str) {
+pub(in crate::api::http::v1) fn name_token_prefix(response: &mut Response, prefix: &str) {
     let challenge = response.headers().get(header::WWW_AUTHENTICATE).and_then(|value| value.to_str().ok());
     if let Some(rest) = challenge.and_then(|text| text.strip_prefix("Bearer")).filter(|_| !prefix.is_empty())
         && let Ok(value) = HeaderValue::try_from(format!("{prefix}{rest}"))
@@ -46,7 +46,11 @@ pub(super) fn name_token_prefix(response: &mut Response, prefix: &str) {
 
 impl Admitted<'_> {
     /// Converts the response of a call that has reached its machine.
-    pub(super) async fn shape(&self, call: RouteCall<'_>, response: Response) -> Result<Response, Problem> {
+    pub(in crate::api::http::v1) async fn shape(
+        &self,
+        call: RouteCall<'_>,
+        response: Response,
+    ) -> Result<Response, Problem> {
         let RouteCall { api, route, .. } = call;
         if route.response() == ResponseKind::Page && !self.connection.client.is_public {
             // The operators' port has the console, in whose origin no application may run.
