@@ -559,6 +559,8 @@ impl Group {
     /// Hands committed entries to the apply worker.
     fn emit_committed(&mut self, committed: &[eraftpb::Entry], context: &mut StepContext) {
         let Some(last) = committed.last() else { return };
+        assert_eq!(committed[0].index, self.delivered.0 + 1, "each committed entry is handed out once");
+
         for entry in committed {
             let lost = self.proposals.commit(Index(entry.index), Term(entry.term));
             context.out.refused.extend(lost.into_iter().map(|id| (id, ProposeError::Lost)));

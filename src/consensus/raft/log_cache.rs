@@ -88,6 +88,13 @@ impl LogCache {
         let Some(first) = entries.first() else { return };
         self.cut_from(first.index);
         for entry in entries {
+            let last_term = self.run_term(self.last());
+            assert!(
+                entry.term >= last_term,
+                "entry {} has term {} after {last_term}",
+                entry.index,
+                entry.term
+            );
             self.push(entry.clone());
         }
     }
@@ -155,6 +162,13 @@ impl LogCache {
 
     /// Truncates the log up to and including `to`, and returns the term of that entry.
     pub(super) fn truncate(&mut self, to: Index) -> Term {
+        assert!(
+            (self.start.0..=self.last()).contains(&to.0),
+            "the cut at {to} is outside the log from {} to {}",
+            self.start.0,
+            self.last()
+        );
+
         let term = self.run_term(to.0);
         self.evict(to, 0);
         // An idle group must not keep the capacity of its busiest time.
@@ -197,6 +211,7 @@ impl LogCache {
 
     /// Sets the last index that the state includes.
     pub(super) fn set_applied(&mut self, index: Index) {
+        assert!(index.0 >= self.applied, "the applied index falls from {} to {index}", self.applied);
         self.applied = index.0;
     }
 

@@ -94,6 +94,10 @@ impl<M> Unsynced<M> {
         term: Term,
         messages: Vec<M>,
     ) -> Option<HardState> {
+        let last_term = self.writes.back().map_or(self.durable_term, |write| write.term);
+        assert!(term >= last_term, "the term falls from {last_term} to {term}");
+        assert!(self.writes.back().is_none_or(|write| write.number < number), "writes are numbered in order");
+
         let batches = std::mem::take(&mut self.batches_unwritten);
         self.writes.push_back(Write { number, covers: ready, term, batches, messages });
         self.hard_state.take()

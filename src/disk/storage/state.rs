@@ -294,7 +294,11 @@ impl StateDb {
             self.cache.update(RowAt { table, key: &key, version: *version }, value);
         }
         self.buffers.push(&place, generation, [rows, Arc::new(head_row)]);
-        self.progress.lock().unflushed.insert(group, applied_state.index);
+
+        // The log is cut at the index that a flush finds here.
+        let (index, former) =
+            (applied_state.index, self.progress.lock().unflushed.insert(group, applied_state.index));
+        assert!(former <= Some(index), "the state of group {group} falls from index {former:?} to {index}");
         Ok(())
     }
 
