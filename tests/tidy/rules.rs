@@ -23,7 +23,7 @@ const LAYERS: &[&[&[&str]]] = &[
     &[
         &["machine", "kv_requests", "entry"],
         &["error"],
-        &["id", "kv", "time", "channel", "priority", "limit", "memory", "thread_safe", "construct"],
+        &["id", "kv", "time", "channel", "priority", "limit", "memory", "thread_safe"],
     ],
     &[&["raft"]],
     &[&["storage"]],
@@ -345,12 +345,16 @@ impl Findings<'_> {
                 continue;
             }
             let Some(open) = source.body_of(at) else { continue };
-            let (first, last) = (source.tokens[at].line, source.tokens[source.closing(open)].line);
-            let lines = last - first + 1;
+            let first = source.tokens[at].line;
+            // Blank lines and comments have no tokens.
+            let code = &source.tokens[at..=source.closing(open)];
+            let lines = code.chunk_by(|one, next| one.line == next.line).count();
+
             if lines >= FUNCTION_LINES_MAX && !source.comments_at(first).contains("tidy: long function: ") {
                 let name = &source.tokens[at + 1].text;
-                let message =
-                    format!("{name} has {lines} lines, under {FUNCTION_LINES_MAX} expected: split it");
+                let message = format!(
+                    "{name} has {lines} lines of code, under {FUNCTION_LINES_MAX} expected: split it"
+                );
                 self.add(first, "long function", message);
             }
         }
