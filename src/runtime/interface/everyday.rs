@@ -115,3 +115,51 @@ pub(crate) fn parse_uuid(text: &str) -> Option<[u8; 16]> {
 pub(crate) fn uuid_text(bytes: &[u8; 16]) -> String {
     [0..4, 4..6, 6..8, 8..10, 10..16].map(|group| hex::encode(&bytes[group])).join("-")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The keys of stored rows hold these numbers.
+    #[test]
+    fn dates_keep_their_numbers_and_texts() {
+        for (text, days) in [
+            ("0001-01-01", -719_162),
+            ("1582-10-10", -141_432),
+            ("1969-12-31", -1),
+            ("1970-01-01", 0),
+            ("2000-02-29", 11_016),
+            ("2100-03-01", 47_541),
+            ("9999-12-31", 2_932_896),
+        ] {
+            assert_eq!(parse_date(text), Some(days), "{text}");
+            assert_eq!(date_text(days).as_deref(), Some(text));
+        }
+
+        for text in ["0000-12-31", "1900-02-29", "2024-00-01", "2024-13-01", "2024-04-31", "20240401"] {
+            assert_eq!(parse_date(text), None, "{text}");
+        }
+        for days in [i64::MIN, -719_163, 2_932_897, i64::MAX] {
+            assert_eq!(date_text(days), None, "{days}");
+        }
+    }
+
+    #[test]
+    fn timestamps_keep_their_numbers_and_texts() {
+        for (text, time_us) in [
+            ("0001-01-01T00:00:00Z", -62_135_596_800_000_000),
+            ("1969-12-31T23:59:59.999999Z", -1),
+            ("1970-01-01T00:00:00.500Z", 500_000),
+            ("9999-12-31T23:59:59.999999Z", 253_402_300_799_999_999),
+        ] {
+            assert_eq!(parse_timestamp(text), Some(time_us), "{text}");
+            assert_eq!(timestamp_text(time_us).as_deref(), Some(text));
+        }
+
+        let canonical = |text| canonical(&Type::Timestamp, text);
+        assert_eq!(canonical("2024-03-01 00:30:00.1234567+01:00").unwrap(), "2024-02-29T23:30:00.123456Z");
+        for text in ["2016-12-31T23:59:60Z", "2024-03-01T00:30Z", "0001-01-01T00:00:00+01:00"] {
+            assert_eq!(canonical(text), None, "{text}");
+        }
+    }
+}
