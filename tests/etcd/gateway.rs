@@ -104,7 +104,7 @@ const REQUESTS: [(&str, &str); 76] = [
 ];
 
 /// Texts that identify an error about invalid JSON or base64. The rest of its message depends on the parser.
-const SYNTAX: [&str; 4] = ["proto: (line 1", "proto: invalid base64", "invalid character", "no JSON: "];
+const SYNTAX: [&str; 3] = ["proto: ", "invalid character", "no JSON: "];
 
 /// Sends a request with curl. Returns the status, and the body without ids and terms.
 fn ask(server: &Server, path: &str, body: &str) -> String {

@@ -8,15 +8,14 @@
 //! the gRPC services. `api::sites` checks the origin and the host of a request before it gets here.
 //!
 //! # Layout
-//! - `paths`: maps paths to methods; `convert`: messages to JSON and back; `json_errors`: error messages
-//!   about JSON; `health`: version and health checks
+//! - `paths`: maps paths to methods; `convert`: messages to JSON and back; `health`: version and health
+//!   checks
 //! - `answers`: reads the answers of a service as JSON
 //! - this file: requests in, answers out
 
 mod answers;
 mod convert;
 mod health;
-mod json_errors;
 mod paths;
 
 #[cfg(test)]

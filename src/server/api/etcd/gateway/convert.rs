@@ -2,7 +2,8 @@
 //!
 //! Promises: accepts what etcd's gateway accepts, which is both spellings of a field's name, numbers as
 //! numbers or strings, and base64 of both alphabets; skips unknown fields; refuses a field that is given
-//! twice. A client's stream of messages may arrive in any pieces, and its buffer is bounded.
+//! twice. A client's stream of messages may arrive in any pieces, and its buffer is bounded. An error in the
+//! JSON has etcd's code, and the text of our parser.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -18,7 +19,6 @@ use serde_json::Value;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use super::json_errors;
 use crate::api::bodies::PartialMessage;
 use crate::api::etcd::status;
 use crate::json::Document;
@@ -122,14 +122,15 @@ pub async fn next_chunk(
     .await
 }
 
-/// Whether an object in `value` has a key in both spellings of a field, such as `range_end` and `rangeEnd`.
-fn has_two_spellings(value: &Value) -> bool {
+/// Finds a key that an object in `value` has in both spellings, such as `range_end` and `rangeEnd`.
+fn spelled_twice(value: &Value) -> Option<&str> {
     match value {
-        Value::Array(elements) => elements.iter().any(has_two_spellings),
-        Value::Object(entries) => entries.iter().any(|(key, value)| {
-            (key.contains('_') && entries.contains_key(&camel(key))) || has_two_spellings(value)
+        Value::Array(elements) => elements.iter().find_map(spelled_twice),
+        Value::Object(entries) => entries.iter().find_map(|(key, value)| {
+            let has_both = key.contains('_') && entries.contains_key(&camel(key));
+            if has_both { Some(key.as_str()) } else { spelled_twice(value) }
         }),
-        _ => false,
+        _ => None,
     }
 }
 
@@ -179,26 +180,28 @@ impl Messages {
             None => None,
             Some(Err(why)) if why.is_eof() && !self.ended => return Ok(None),
             Some(Err(why)) if why.is_eof() => return Err(Status::invalid_argument("unexpected EOF")),
-            Some(Err(why)) => {
-                let words = json_errors::syntax(&self.text).unwrap_or_else(|| format!("no JSON: {why}"));
-                return Err(Status::invalid_argument(words));
-            }
+            Some(Err(why)) => return Err(Status::invalid_argument(format!("no JSON: {why}"))),
             Some(Ok(document)) => Some(document),
         };
+
         let read = values.byte_offset();
-        let message = document.map(|Document { value, repeated }| {
-            let misfit = || json_errors::misfit(&self.text[..read], &self.descriptor);
-            // Only known fields must not be repeated, in any spelling.
-            if (repeated.is_some() || has_two_spellings(&value))
-                && let Some(words) = misfit()
-            {
-                return Err(Status::invalid_argument(words));
-            }
-            DynamicMessage::deserialize_with_options(self.descriptor.clone(), value, &READ)
-                .map_err(|why| Status::invalid_argument(misfit().unwrap_or_else(|| format!("proto: {why}"))))
-        });
+        let message = document.map(|document| self.message_of(document, &self.text[..read]));
         self.text.drain(..read);
         message.transpose()
+    }
+
+    /// Converts `document`, which was parsed from `text`.
+    fn message_of(&self, document: Document, text: &[u8]) -> Result<DynamicMessage, Status> {
+        // prost-reflect would keep the last value in silence, and so could drop a transaction's conditions.
+        if let Some(field) = document.repeated.as_deref().or_else(|| spelled_twice(&document.value)) {
+            return Err(Status::invalid_argument(format!("proto: duplicate field {field:?}")));
+        }
+        drop(document);
+
+        // From the text, so that an error has its line and column.
+        let mut json = serde_json::Deserializer::from_slice(text);
+        DynamicMessage::deserialize_with_options(self.descriptor.clone(), &mut json, &READ)
+            .map_err(|why| Status::invalid_argument(format!("proto: {why}")))
     }
 
     /// Returns the messages as they arrive.

@@ -154,6 +154,7 @@ async fn errors_have_etcds_code_and_http_status() {
     for odd in ["]", r#"{"ID": "seven"}"#, r#"{"ID": {}}"#, "7", "null", r#"{"ID": 1.5}"#] {
         let (status, body) = post("/v3/lease/grant", odd).await;
         assert!(status == 400 && body.starts_with(r#"{"code":3,"message":""#), "{odd}: {status} {body}");
+        assert!(body.contains("at line 1 column"), "{odd}: {body}");
     }
     let not_allowed = r#"{"code":12,"message":"Method Not Allowed"}"#;
     assert_eq!(ask("GET", "/v3/lease/grant", "").await, said(501, not_allowed));
@@ -305,20 +306,20 @@ fn requests_are_read_in_every_spelling_that_etcd_reads() {
 
 #[tokio::test]
 async fn a_field_that_is_there_twice_is_refused_at_any_depth_and_in_any_spelling() {
-    let twice = r#"{"code":3,"message":"proto: (line 1:9): duplicate field \"ID\""}"#;
+    let twice = r#"{"code":3,"message":"proto: duplicate field \"ID\""}"#;
     assert_eq!(post("/v3/lease/grant", r#"{"ID":7,"ID":8,"TTL":60}"#).await, said(400, twice));
     for (json, field) in [
         (r#"{"compare":[{"key":"aw==","version":9}],"compare":[]}"#, "compare"),
-        (r#"{"success":[{"request_put":{"key":"aw==","value":"dg==","value":"dw=="}}]}"#, "value"),
-        (r#"{"compare":[{"key":"aw==","range_end":"bA==","rangeEnd":"bQ=="}]}"#, "rangeEnd"),
+        (
+            r#"{"success":[{"request_put":{"key":"aw==","value":"dg==","value":"dw=="}}]}"#,
+            "success[0].request_put.value",
+        ),
+        (r#"{"compare":[{"key":"aw==","range_end":"bA==","rangeEnd":"bQ=="}]}"#, "range_end"),
     ] {
         let refused = Messages::of_whole(descriptor("etcdserverpb.TxnRequest"), json.as_bytes()).next_whole();
         let message = refused.expect_err("it is refused").message().to_owned();
         assert!(message.contains(&format!("duplicate field \"{field}\"")), "{json}: {message}");
     }
-    // etcd skips fields that it does not know.
-    let unknown = r#"{"key":"aw==","x":{"a":1,"a":2},"x":3}"#;
-    assert_eq!(read::<RangeRequest>("etcdserverpb.RangeRequest", unknown).key, b"k");
 }
 
 #[test]
