@@ -14,7 +14,7 @@ const GROUPS: [(&str, &str); 5] = [
     ("Access", "auth login user role issuer token destination"),
     (
         "Operate",
-        "init serve status doctor machine member cluster balance outbox backup restore recover soak \
+        "init serve status doctor machine member cluster balance outbox backup restore recover \
          completions man",
     ),
 ];

@@ -5,8 +5,7 @@
 //! one object for an error.
 //!
 //! # Layout
-//! - `serve`, `dev`: run a node; `lifecycle`: ties its start and stop to signals; `soak`: runs a cluster
-//!   under churn
+//! - `serve`, `dev`: run a node; `lifecycle`: ties its start and stop to signals
 //! - `init`: founds a cluster; `closing`: gives a node its certificates, and a new cluster its users
 //! - `users`: users, their roles and their tokens
 //! - `public_port`: the options of `serve` for the port that may face the internet
@@ -69,7 +68,6 @@ mod session;
 mod settings;
 mod signals;
 mod simulate;
-mod soak;
 mod status;
 mod table;
 mod telemetry;
@@ -245,7 +243,6 @@ enum Command {
     Restore(restore::Restore),
     Recover(recover::Recover),
     ImportEtcd(import_etcd::ImportEtcd),
-    Soak(soak::Soak),
     Completions(completions::Completions),
     Man(man::Man),
     #[command(hide = true)]
@@ -328,7 +325,6 @@ impl Command {
             self,
             Command::Serve(_)
                 | Command::Dev(_)
-                | Command::Soak(_)
                 | Command::Restore(_)
                 | Command::Module(module::Module::Dev(_))
         );
@@ -355,9 +351,6 @@ impl Command {
         let default = match self {
             Command::Dev(_) => "info",
             Command::Module(module::Module::Dev(_)) => module::DEV_LOG_FILTER,
-            // Its nodes stop and restart constantly, so their warnings only repeat the faults that it
-            // injects.
-            Command::Soak(_) => "error",
             _ => "warn",
         };
         let _export = telemetry::start(global, default, None)?;
@@ -397,7 +390,6 @@ impl Command {
             Command::ImportEtcd(command) => command.run(global).await?,
             Command::Simulate(command) => command.run(global)?,
             Command::Man(command) => command.run()?,
-            Command::Soak(command) => return command.run(global).await,
             Command::Serve(_) | Command::Completions(_) | Command::CompileModule(_) => {
                 unreachable!("these commands were handled before")
             }

@@ -5,5 +5,4 @@ mod killed_nodes;
 mod many_machines;
 pub mod memory;
 mod prefetch;
-mod soak;
 mod speculation;
