@@ -1,7 +1,7 @@
 //! Limits on what is in use at the same time (bytes, instances, watches), and on how often something is done.
 //!
 //! Promises: never blocks; the amount in use never exceeds the limit; a permit that is dropped frees its
-//! amount; a rate allows no more than twice its number in any second.
+//! amount; `Rate::take` allows no more than twice its number in any period.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -52,23 +52,56 @@ impl Limit {
     }
 }
 
-/// How often something was done lately. After a pause, as much is allowed at once as in a second.
+/// The default period of a [`Rate`].
+pub const SECOND_NS: u64 = 1_000_000_000;
+
+/// A token bucket that holds `max` tokens, and gains as many in each period.
+///
+/// It stores only the time at which it is full again (the generic cell rate algorithm of ITU-T I.371). The
+/// caller provides the time and `max`, so a changed setting takes effect at once.
 #[derive(Debug, Default)]
-pub struct Rate {
-    /// When everything so far would have been done at the allowed rate, in nanoseconds.
-    due_ns: AtomicU64,
+pub struct Rate<const PERIOD_NS: u64 = SECOND_NS> {
+    full_ns: AtomicU64,
 }
 
-impl Rate {
-    /// Counts one more, at the time `now_ns`. Returns whether `a_second` allow it.
-    pub fn take(&self, a_second: u64, now_ns: u64) -> bool {
-        const SECOND_NS: u64 = 1_000_000_000;
-        let interval_ns = SECOND_NS / a_second.max(1);
-        let counted = |due_ns: u64| {
-            let due_ns = due_ns.max(now_ns) + interval_ns;
-            (due_ns <= now_ns + SECOND_NS).then_some(due_ns)
+impl<const PERIOD_NS: u64> Rate<PERIOD_NS> {
+    /// The time in which the bucket gains `count` tokens.
+    pub fn refill_ns(count: u64, max: u64) -> u64 {
+        let ns = u128::from(count) * u128::from(PERIOD_NS) / u128::from(max.max(1));
+        u64::try_from(ns).unwrap_or(u64::MAX)
+    }
+
+    /// Whether no token is missing.
+    pub fn is_full(&self, now_ns: u64) -> bool {
+        self.full_ns.load(Ordering::Relaxed) <= now_ns
+    }
+
+    /// Whether the bucket has a token.
+    pub fn has_room(&self, max: u64, now_ns: u64) -> bool {
+        self.full_ns.load(Ordering::Relaxed).saturating_sub(now_ns) <= PERIOD_NS - Self::refill_ns(1, max)
+    }
+
+    /// Takes a token, and returns whether there was one.
+    pub fn take(&self, max: u64, now_ns: u64) -> bool {
+        let token_ns = Self::refill_ns(1, max);
+        let taken = |full_ns: u64| {
+            let full_ns = full_ns.max(now_ns) + token_ns;
+            (full_ns <= now_ns + PERIOD_NS).then_some(full_ns)
         };
-        self.due_ns.fetch_update(Ordering::AcqRel, Ordering::Relaxed, counted).is_ok()
+        self.full_ns.fetch_update(Ordering::AcqRel, Ordering::Relaxed, taken).is_ok()
+    }
+
+    /// Takes `count` tokens, also those that are missing. Returns the time until the bucket is full again.
+    pub fn reserve(&mut self, count: u64, max: u64, now_ns: u64) -> u64 {
+        let full_ns = self.full_ns.get_mut();
+        *full_ns = now_ns.max(*full_ns).saturating_add(Self::refill_ns(count, max));
+        *full_ns - now_ns
+    }
+
+    /// Like [`reserve`](Rate::reserve), but goes into debt for at most one period.
+    pub fn charge(&mut self, count: u64, max: u64, now_ns: u64) {
+        let until_full_ns = self.reserve(count, max, now_ns);
+        *self.full_ns.get_mut() = now_ns + until_full_ns.min(2 * PERIOD_NS);
     }
 }
 
@@ -95,7 +128,7 @@ mod tests {
     fn a_rate_allows_its_number_at_once_and_then_as_many_a_second() {
         const MS: u64 = 1_000_000;
         for a_second in [1, 3, 100, 10_000] {
-            let rate = Rate::default();
+            let rate: Rate = Rate::default();
             let taken = |from_ms: u64, to_ms: u64| {
                 let times = (from_ms * 100..to_ms * 100).map(|hundredth| hundredth * MS / 100);
                 times.filter(|now_ns| rate.take(a_second, *now_ns)).count() as u64
@@ -105,7 +138,16 @@ mod tests {
             assert_eq!(at_once as u64, a_second);
             assert!((4 * a_second - 1..=4 * a_second).contains(&taken(0, 4_000)), "{a_second}");
         }
-        assert!((0..10_000).all(|_| Rate::default().take(u64::MAX, 5)));
+        assert!((0..10_000).all(|_| <Rate>::default().take(u64::MAX, 5)));
+    }
+
+    #[test]
+    fn a_charge_leaves_a_debt_of_at_most_one_period() {
+        let mut rate: Rate = Rate::default();
+        rate.charge(1_000, 10, 0);
+
+        assert!(!rate.has_room(10, SECOND_NS) && rate.has_room(10, SECOND_NS + SECOND_NS / 10));
+        assert!(!rate.is_full(2 * SECOND_NS - 1) && rate.is_full(2 * SECOND_NS));
     }
 
     #[test]

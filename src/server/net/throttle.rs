@@ -1,41 +1,30 @@
 //! The rate limiter for all files that this node sends.
 //!
-//! A token bucket that fills at a steady rate: a sender takes all the tokens that it needs at once, and waits
-//! for those that were missing. So senders are served in the order in which they asked (the generic cell rate
-//! algorithm of ITU-T I.371). Pure: the caller provides the time.
+//! A sender takes all the tokens that it needs at once, and waits for those that were missing. So senders are
+//! served in the order in which they asked.
 
-/// A token bucket. See the module's documentation.
+use crate::limit::Rate;
+
+/// A [`Rate`] of bytes whose senders wait instead of being refused.
 pub(super) struct Throttle {
     /// 0: no limit.
     bytes_per_s: u64,
     burst_ns: u64,
-    /// When the bucket will be full again.
-    even_at_ns: u64,
+    rate: Rate,
 }
 
 impl Throttle {
     /// Creates a full bucket that holds `burst_bytes`.
     pub(super) fn new(bytes_per_s: u64, burst_bytes: u64) -> Throttle {
-        let mut throttle = Throttle { bytes_per_s, burst_ns: 0, even_at_ns: 0 };
-        throttle.burst_ns = throttle.time_for(burst_bytes);
-        throttle
+        Throttle { bytes_per_s, burst_ns: <Rate>::refill_ns(burst_bytes, bytes_per_s), rate: Rate::default() }
     }
 
     /// Takes tokens for `bytes`, and returns for how many nanoseconds to wait before sending them.
     pub(super) fn take(&mut self, now_ns: u64, bytes: u64) -> u64 {
-        let even_at_ns = self.even_at_ns.max(now_ns) + self.time_for(bytes);
-        self.even_at_ns = even_at_ns;
-        even_at_ns.saturating_sub(now_ns).saturating_sub(self.burst_ns)
-    }
-
-    fn time_for(&self, bytes: u64) -> u64 {
-        match self.bytes_per_s {
-            0 => 0,
-            rate => {
-                let ns = u128::from(bytes) * 1_000_000_000 / u128::from(rate);
-                u64::try_from(ns).unwrap_or(u64::MAX)
-            }
+        if self.bytes_per_s == 0 {
+            return 0;
         }
+        self.rate.reserve(bytes, self.bytes_per_s, now_ns).saturating_sub(self.burst_ns)
     }
 }
 
@@ -44,8 +33,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-
-    const SECOND_NS: u64 = 1_000_000_000;
+    use crate::limit::SECOND_NS;
 
     #[test]
     fn a_full_bucket_goes_at_once_and_later_bytes_at_the_rate() {

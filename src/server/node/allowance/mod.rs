@@ -15,12 +15,12 @@ use std::sync::Arc;
 use ipnet::Ipv6Net;
 use parking_lot::Mutex;
 
+use self::usage::StrangerCounters;
 pub(in crate::node) use self::usage::UsageTable;
-use self::usage::{SecondBucket, StrangerCounters};
 use super::work::{ANONYMOUS, address_in};
 use crate::access::{StrangerLimit, StrangerLimits};
 use crate::error::{Error, QUERY_RATE_UNIT, RATE_UNIT};
-use crate::limit::{Limit, Permit};
+use crate::limit::{Limit, Permit, Rate};
 use crate::machine::quota::Quota;
 
 /// Opening a stream counts as one query for so many of its calls. Most reuse the runs of a former stream.
@@ -95,7 +95,7 @@ impl Allowance {
     fn count(
         &self,
         limit: StrangerLimit,
-        bucket: fn(&mut StrangerCounters) -> &mut SecondBucket,
+        bucket: fn(&mut StrangerCounters) -> &mut Rate,
         count: u64,
         now_ns: u64,
     ) -> Result<(), Bound<'_>> {

@@ -5,39 +5,18 @@
 
 use std::collections::HashMap;
 
-use crate::limit::{Limit, Permit};
+use crate::limit::{Limit, Permit, Rate, SECOND_NS};
 
 /// The table is not searched for idle counters before it has this many.
 const SWEEP_ENTRIES_MIN: usize = 1_024;
 /// The most crashed functions that are remembered. With so many, all functions count as crashed.
 const FUNCTIONS_MAX: usize = 8;
 
-/// A token bucket that is checked and charged in separate steps. It holds the allowance of one period.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Bucket<const PERIOD_NS: u64> {
-    /// The time at which it is full again.
-    full_ns: u64,
-}
-
-impl<const PERIOD_NS: u64> Bucket<PERIOD_NS> {
-    pub fn has_room(self, max: u64, now_ns: u64) -> bool {
-        self.full_ns.saturating_sub(now_ns) + PERIOD_NS / max.max(1) <= PERIOD_NS
-    }
-
-    /// Takes `count`, and goes into debt for at most another period.
-    pub fn charge(&mut self, count: u64, max: u64, now_ns: u64) {
-        let owed_ns = self.full_ns.saturating_sub(now_ns) + count * (PERIOD_NS / max.max(1));
-        self.full_ns = now_ns + owed_ns.min(2 * PERIOD_NS);
-    }
-}
-
-pub(super) type SecondBucket = Bucket<1_000_000_000>;
-
 /// The counters of an end user, of an issuer, of an address, or of all anonymous callers.
 pub(super) struct StrangerCounters {
-    pub commands: SecondBucket,
-    pub queries: SecondBucket,
-    pub crashes: Bucket<60_000_000_000>,
+    pub commands: Rate,
+    pub queries: Rate,
+    pub crashes: Rate<{ 60 * SECOND_NS }>,
     /// The hashes of the functions that have crashed since that bucket was last full.
     crashed: Vec<u64>,
     pub subscriptions: Limit,
@@ -47,9 +26,9 @@ pub(super) struct StrangerCounters {
 impl StrangerCounters {
     fn new() -> StrangerCounters {
         StrangerCounters {
-            commands: Bucket::default(),
-            queries: Bucket::default(),
-            crashes: Bucket::default(),
+            commands: Rate::default(),
+            queries: Rate::default(),
+            crashes: Rate::default(),
             crashed: Vec::new(),
             subscriptions: Limit::new(usize::MAX),
             streams: Limit::new(usize::MAX),
@@ -57,12 +36,12 @@ impl StrangerCounters {
     }
 
     pub fn has_crashed(&self, function: u64, now_ns: u64) -> bool {
-        self.crashes.full_ns > now_ns
+        !self.crashes.is_full(now_ns)
             && (self.crashed.len() == FUNCTIONS_MAX || self.crashed.contains(&function))
     }
 
     pub fn count_crash(&mut self, function: u64, max: u64, now_ns: u64) {
-        if self.crashes.full_ns <= now_ns {
+        if self.crashes.is_full(now_ns) {
             self.crashed.clear();
         }
         if !self.has_crashed(function, now_ns) {
@@ -72,7 +51,9 @@ impl StrangerCounters {
     }
 
     fn is_idle(&self, now_ns: u64) -> bool {
-        self.commands.full_ns.max(self.queries.full_ns).max(self.crashes.full_ns) <= now_ns
+        self.commands.is_full(now_ns)
+            && self.queries.is_full(now_ns)
+            && self.crashes.is_full(now_ns)
             && self.subscriptions.used() + self.streams.used() == 0
     }
 }
@@ -92,10 +73,7 @@ impl UsageTable {
 
     /// Counts a command of a user of the cluster, unless that exceeds the rate.
     pub fn take_command(&mut self, user: &str, rate: u64, now_ns: u64) -> bool {
-        let commands = &mut self.entry(user, now_ns).commands;
-        let has_room = commands.has_room(rate, now_ns);
-        commands.charge(has_room.into(), rate, now_ns);
-        has_room
+        self.entry(user, now_ns).commands.take(rate, now_ns)
     }
 
     /// Counts a watch of such a user. The error has the number of open ones.
