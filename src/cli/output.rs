@@ -4,9 +4,8 @@
 
 use std::io::{self, IsTerminal, Write};
 
+use jiff::Timestamp;
 use serde_json::{Value, json};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::AlreadyPrinted;
 use crate::id::{Index, LogTime, Revision};
@@ -58,8 +57,7 @@ fn columns(heading: &[&str], rows: &[Vec<String>]) -> String {
 
 /// Help text for commands that write with [`raw`].
 pub const RAW_HELP: &str = "\
-A file or a pipe gets exactly the bytes of the answer; on a terminal a line end follows. (The first release \
-added one to text everywhere.)";
+A file or a pipe gets exactly the bytes of the answer; on a terminal a line end follows.";
 
 /// Writes bytes unchanged to a file or pipe, and as [`answer_line`] does to a terminal.
 pub fn raw(bytes: &[u8]) -> io::Result<()> {
@@ -155,10 +153,9 @@ fn outcome_json(outcome: &Outcome, index: Index, revision: Revision, as_hex: boo
 /// Formats a time to the second: `2026-11-21T04:40:00Z`.
 pub fn time(at: LogTime) -> String {
     let seconds = at.0 / 1_000;
-    let date =
-        i64::try_from(seconds).ok().and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds).ok());
+    let date = i64::try_from(seconds).ok().and_then(|seconds| Timestamp::from_second(seconds).ok());
     // Years after 9999 have no such form.
-    date.and_then(|date| date.format(&Rfc3339).ok()).unwrap_or_else(|| format!("{seconds} s after 1970"))
+    date.map_or_else(|| format!("{seconds} s after 1970"), |date| date.to_string())
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Parses and prints the settings of machines: `NAME=VALUE`.
 //!
-//! Ages need a unit (`1h`), bytes may have one (`64MiB`), and `default` resets a setting.
+//! Ages need a unit (`1h`), bytes may have one (`64MiB`, or the decimal `64MB`), and `default` resets a
+//! setting.
 
 use std::fmt;
 
@@ -9,7 +10,7 @@ use serde_json::{Value, json};
 use super::{duration, output};
 use crate::machine::settings::{Setting, Settings, Unit};
 
-/// The units of bytes.
+/// The units in which bytes are shown.
 const BYTES: [(&str, u64); 6] =
     [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40), ("PiB", 1 << 50), ("", 1)];
 
@@ -95,11 +96,9 @@ pub fn read(unit: Unit, text: &str) -> Option<u64> {
     match unit {
         Unit::Count => text.parse().ok(),
         Unit::Milliseconds => duration::milliseconds(text).ok(),
-        Unit::Bytes => {
-            let (number, (_, factor)) =
-                BYTES.iter().find_map(|unit| Some((text.strip_suffix(unit.0)?, unit)))?;
-            number.parse::<u64>().ok()?.checked_mul(*factor)
-        }
+        // parse-size would round `1.024` to one byte.
+        Unit::Bytes if text.ends_with(|c: char| c.is_ascii_digit()) => text.parse().ok(),
+        Unit::Bytes => parse_size::parse_size(text).ok(),
     }
 }
 
@@ -166,6 +165,8 @@ mod tests {
             ("history_bytes=100", 100, "100"),
             ("history_bytes=64MiB", 64 << 20, "64MiB"),
             ("history_bytes=1024MiB", 1 << 30, "1GiB"),
+            ("history_bytes=1.5GiB", 3 << 29, "1536MiB"),
+            ("history_bytes=2kB", 2_000, "2000"),
             ("state_bytes_max=2TiB", 2 << 40, "2TiB"),
             ("idempotency_ttl=7d", 604_800_000, "7d"),
         ] {
@@ -188,7 +189,8 @@ mod tests {
             ("input_write_bytes=1MiB", "16MiB to 1GiB"),
             ("history_age=60", "up to 36500d"),
             ("history_age=36501d", "up to 36500d"),
-            ("history_bytes=1TB", "64MiB"),
+            ("history_bytes=1.024", "64MiB"),
+            ("history_bytes=1XB", "64MiB"),
             ("history_bytes=99999999999GiB", "up to 1PiB"),
         ] {
             let message = assignment(text).unwrap_err();

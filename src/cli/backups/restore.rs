@@ -3,9 +3,8 @@
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
-use ::time::OffsetDateTime;
-use ::time::format_description::well_known::Rfc3339;
 use clap::Args;
+use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::backup::{cluster_id, progress, warn};
@@ -82,8 +81,8 @@ pub struct Restore {
 }
 
 fn time_ms(text: &str) -> Result<u64, String> {
-    let time = OffsetDateTime::parse(text.trim(), &Rfc3339).ok();
-    let time_ms = time.and_then(|time| u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok());
+    let time = text.trim().parse::<Timestamp>().ok();
+    let time_ms = time.and_then(|time| u64::try_from(time.as_millisecond()).ok());
     time_ms.ok_or_else(|| {
         "a time with its zone is expected, such as 2026-12-24T18:30:00Z or 2026-12-24T19:30:00+01:00".into()
     })

@@ -1,7 +1,7 @@
-//! Parses times: whole numbers with units, such as `500ms`, `10s`, `1m30s`, `2h` or `30d`.
+//! Parses times: numbers with units, such as `500ms`, `10s`, `1m30s`, `1.5h` or `30d`.
 //!
 //! A number without a unit is refused, so that a user who means seconds does not get milliseconds. Only
-//! `--timeout`, which has always been in seconds, accepts one.
+//! `--timeout` accepts one, as seconds.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::machine::lease;
 /// The longest timeout of a request: one day.
 const TIMEOUT_MS_MAX: u64 = 86_400_000;
 
-/// The units, with their length in milliseconds.
+/// The units in which times are shown, with their length in milliseconds.
 const UNITS: [(&str, u64); 5] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
 /// Parses a key's time to live, from 1 ms to 10 years, and returns milliseconds.
@@ -48,34 +48,30 @@ fn within(text: &str, ms_max: u64, max: &str) -> Result<u64, String> {
     }
 }
 
-/// Parses a time and returns milliseconds: one or more numbers, each with a smaller unit than the one before.
-/// A time that is too long for a `u64` becomes [`u64::MAX`].
+/// Parses a time and returns milliseconds. A time that is too long for a `u64` becomes [`u64::MAX`].
 pub fn milliseconds(text: &str) -> Result<u64, String> {
-    let refused = || match is_number(text) {
-        true => format!(
+    if is_number(text) {
+        return Err(format!(
             "{text:?} has no unit: write {text}s for seconds; other times are 500ms, 10s, 1m30s or 2h"
-        ),
-        false => format!("{text:?} is not a time: write it as 500ms, 10s, 1m30s, 2h or 30d"),
-    };
-    let (mut rest, mut total_ms, mut last_ms) = (text, 0u64, u64::MAX);
-    while !rest.is_empty() || last_ms == u64::MAX {
-        let (number, behind) = split_off(rest, |c| c.is_ascii_digit());
-        let (unit, behind) = split_off(behind, |c| !c.is_ascii_digit());
-        let unit = UNITS.iter().find(|(name, unit_ms)| *name == unit && *unit_ms < last_ms);
-        let (false, Some((_, unit_ms))) = (number.is_empty(), unit) else { return Err(refused()) };
-        total_ms = total_ms.saturating_add(number.parse().unwrap_or(u64::MAX).saturating_mul(*unit_ms));
-        (rest, last_ms) = (behind, *unit_ms);
+        ));
     }
-    Ok(total_ms)
+
+    // humantime would read `5M` as five months, and `1 30s` as 130 seconds.
+    let is_ambiguous = text.contains(|c: char| c == 'M' || c.is_whitespace());
+    match humantime::parse_duration(text) {
+        Ok(time) if !is_ambiguous && time.subsec_nanos().is_multiple_of(1_000_000) => {
+            Ok(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
+        }
+        // A fraction that is too fine gives the same error.
+        Err(humantime::DurationError::NumberOverflow) if !text.contains('.') => Ok(u64::MAX),
+        _ => Err(format!(
+            "{text:?} is not a time in whole milliseconds: write it as 500ms, 10s, 1m30s, 2h or 30d"
+        )),
+    }
 }
 
 fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
-}
-
-/// Splits off the leading characters for which `fits` is true.
-fn split_off(text: &str, fits: impl Fn(char) -> bool) -> (&str, &str) {
-    text.split_at(text.find(|c| !fits(c)).unwrap_or(text.len()))
 }
 
 /// Formats milliseconds in the largest unit that leaves a whole number.
@@ -106,6 +102,8 @@ mod tests {
             ("2h", 7_200_000),
             ("1m30s", 90_000),
             ("1d2h3m4s5ms", 93_784_005),
+            ("1.5h", 5_400_000),
+            ("2weeks", 1_209_600_000),
         ] {
             assert_eq!(ttl_ms(text), Ok(ms), "{text}");
         }
@@ -129,7 +127,7 @@ mod tests {
 
     #[test]
     fn invalid_and_out_of_range_durations_are_quoted_in_the_error() {
-        for text in ["", "s", "-1s", "1.5h", "10 s", "10S", "ten", "30s1m", "1m1m", "1m30", "1mm"] {
+        for text in ["", "s", "-1s", "1 30s", "10S", "5M", "ten", "1m30", "1mm", "1.5ms", "0.0001h"] {
             let message = ttl_ms(text).unwrap_err();
             assert!(message.contains(&format!("{text:?}")) && message.contains("1m30s"), "{message}");
         }

@@ -54,11 +54,8 @@ fn without_fences() -> Error {
 
 /// Formats milliseconds since the Unix epoch as RFC 3339.
 pub fn timestamp(time_ms: u64) -> String {
-    let at = ::time::OffsetDateTime::from_unix_timestamp((time_ms / 1_000) as i64);
-    at.map_or(time_ms.to_string(), |at| {
-        let (hour, minute, second) = at.to_hms();
-        format!("{}T{hour:02}:{minute:02}:{second:02}.{:03}Z", at.date(), time_ms % 1_000)
-    })
+    let at = i64::try_from(time_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    at.map_or_else(|| time_ms.to_string(), |at| format!("{at:.3}"))
 }
 
 /// The name of a backup that was finished at this time. Names sort like their times.

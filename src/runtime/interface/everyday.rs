@@ -2,7 +2,8 @@
 
 use std::ops::RangeInclusive;
 
-use time::{Date, Month};
+use jiff::SignedDuration;
+use jiff::civil::Date;
 
 use super::Type;
 use super::scan::is_number;
@@ -20,7 +21,7 @@ pub(super) const DECIMAL_DIGITS_MAX: usize = 100;
 
 /// The years 0001 to 9999, in days since 1970.
 const DAYS: RangeInclusive<i64> = -719_162..=2_932_896;
-const JULIAN_DAY_OF_1970: i64 = 2_440_588;
+const EPOCH: Date = Date::constant(1970, 1, 1);
 const SECOND_US: i64 = 1_000_000;
 const DAY_US: i64 = 86_400 * SECOND_US;
 
@@ -51,18 +52,19 @@ pub(crate) fn parse_date(text: &str) -> Option<i64> {
     if !has_layout(text, "0000-00-00") {
         return None;
     }
-    let month = Month::try_from(text[5..7].parse::<u8>().ok()?).ok()?;
-    let date = Date::from_calendar_date(text[..4].parse().ok()?, month, text[8..].parse().ok()?).ok()?;
-    Some(i64::from(date.to_julian_day()) - JULIAN_DAY_OF_1970).filter(|days| DAYS.contains(days))
+    let date: Date = text.parse().ok()?;
+    Some(date.duration_since(EPOCH).as_hours() / 24).filter(|days| DAYS.contains(days))
 }
 
 pub(crate) fn date_text(days: i64) -> Option<String> {
-    let date = Date::from_julian_day(DAYS.contains(&days).then(|| days + JULIAN_DAY_OF_1970)? as i32).ok()?;
-    Some(format!("{:04}-{:02}-{:02}", date.year(), u8::from(date.month()), date.day()))
+    if !DAYS.contains(&days) {
+        return None;
+    }
+    Some(EPOCH.checked_add(SignedDuration::from_hours(days * 24)).ok()?.to_string())
 }
 
-/// Reads RFC 3339 as microseconds since 1970. The parser of the crate `time` accepts more than the guest
-/// libraries do: leap seconds, any separator, and fractions of any length.
+/// Reads RFC 3339 as microseconds since 1970. `jiff::Timestamp` ends before the last day of 9999, and its
+/// parser accepts more than the guest libraries do, such as leap seconds and times without seconds.
 pub(crate) fn parse_timestamp(text: &str) -> Option<i64> {
     let (date, rest) = text.split_once(['T', 't', ' '])?;
     let (clock, zone) = rest.split_at(rest.find(['Z', 'z', '+', '-'])?);

@@ -20,9 +20,6 @@ use futures_util::future::{BoxFuture, Either};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::Value;
-use time::OffsetDateTime;
-use time::format_description::well_known::Iso8601;
-use time::format_description::well_known::iso8601::{Config, EncodedConfig, TimePrecision};
 use tonic::codegen::http;
 use tonic::{Code, Status};
 
@@ -32,8 +29,9 @@ use crate::access::{End, Keys, NAME_BYTES_MAX};
 use crate::config::Audit;
 use crate::error::Error;
 use crate::json::bytes_json;
-use crate::limit::Rate;
+use crate::limit::{Rate, SECOND_NS};
 use crate::machine::outcome::Outcome;
+use crate::messages::backup_steps::timestamp;
 use crate::proto::status;
 use crate::time::Clock;
 
@@ -55,7 +53,7 @@ pub struct AuditLog {
     keys: bool,
     clock: Clock,
     /// Failed requests of clients that are not users: in the last second, and in the last hour.
-    strangers: [Rate; 2],
+    strangers: (Rate, Rate<{ 3_600 * SECOND_NS }>),
     /// Those of them that were left out since the last line.
     skipped: AtomicU64,
 }
@@ -119,17 +117,6 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// The time as a string that sorts like the time.
-fn timestamp() -> String {
-    const FORMAT: EncodedConfig = Config::DEFAULT
-        .set_time_precision(TimePrecision::Second { decimal_digits: std::num::NonZero::new(3) })
-        .encode();
-    let now_ns = i128::from(Clock::start().now().wall_ms) * 1_000_000;
-    let time = OffsetDateTime::from_unix_timestamp_nanos(now_ns).ok();
-    // Only a year after 9999 cannot be written.
-    time.and_then(|time| time.format(&Iso8601::<FORMAT>).ok()).unwrap_or_default()
-}
-
 impl AuditLog {
     /// Opens the file, to write after what it has.
     ///
@@ -162,9 +149,8 @@ impl AuditLog {
 
     /// Counts a line about a client that is not a user. Returns whether it may be written.
     fn has_room_for_stranger(&self, now_ns: u64) -> bool {
-        let [second, hour] = &self.strangers;
-        // With a clock that is 3,600 times slower, a rate counts by the hour.
-        second.take(STRANGERS_A_SECOND, now_ns) && hour.take(STRANGERS_AN_HOUR, now_ns / 3_600)
+        let (second, hour) = &self.strangers;
+        second.take(STRANGERS_A_SECOND, now_ns) && hour.take(STRANGERS_AN_HOUR, now_ns)
     }
 }
 
@@ -205,7 +191,7 @@ impl AuditEntry {
         }
         let outcome = about.outcome.take().filter(|_| code == Code::Ok);
         let line = AuditLine {
-            time: &timestamp(),
+            time: &timestamp(Clock::start().now().wall_ms),
             user: about.user.as_deref().or(self.user.as_deref()),
             address: self.address,
             method: about.reading_method.unwrap_or(&self.method),
