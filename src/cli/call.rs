@@ -101,13 +101,13 @@ fn read_word(ty: &Type, file: &str) -> anyhow::Result<String> {
 impl CallCommand {
     pub async fn run(self, global: &Global) -> anyhow::Result<()> {
         let consistency = self.freshness.consistency()?;
-        let object = self.arguments.as_ref().map(|argument| payload::read(argument, false)).transpose()?;
+        let object = self.arguments.as_deref().map(payload::text).transpose()?;
         let client = self.client(global).await?;
         let is_local = matches!(consistency, Consistency::Local { .. });
         let interface = typed::interface(&client, &self.machine, is_local).await?;
         let (kind, function) = interface.function(&self.function).map_err(|why| self.mismatch(why))?;
         let request = match object {
-            Some(object) => function.encode_arguments(&object),
+            Some(object) => function.encode_arguments(object.as_bytes()),
             None => function.encode_command_line(&self.all_words(function)?),
         };
         let request = request.map_err(|why| self.mismatch(typed::with_signature(&why, function)))?;

@@ -17,5 +17,7 @@ pub mod machine;
 pub mod memory;
 #[cfg(feature = "server")]
 pub mod priority;
+#[cfg(feature = "server")]
+pub mod text;
 pub mod thread_safe;
 pub mod time;

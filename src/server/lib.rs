@@ -22,7 +22,7 @@ pub mod watch;
 use statehouse_internal_client::{access, address, diagnosis, messages, proto, tls, trace};
 use statehouse_internal_consensus::raft;
 use statehouse_internal_core::{
-    channel, entry, error, id, kv, limit, machine, memory, priority, thread_safe, time,
+    channel, entry, error, id, kv, limit, machine, memory, priority, text, thread_safe, time,
 };
 use statehouse_internal_disk::storage;
 use statehouse_internal_runtime::{interface, json, native_kv, tables, trial, wasm};

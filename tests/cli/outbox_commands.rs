@@ -266,7 +266,7 @@ fn an_invalid_destination_is_refused_without_repeating_its_secrets() {
     for (content, code, words) in [
         (&b""[..], 2, "has no secret"),
         (b"private!", 2, "has no secret"),
-        (b"\xff\xfew\0h\0", 2, "UTF-16"),
+        (b"k\xe4se", 2, "is not UTF-8"),
         (&SECRET.as_bytes()[..34], 1, "has 21 bytes"),
         (&[b'A'; 88], 1, "has 66 bytes"),
     ] {

@@ -50,13 +50,16 @@ fn a_line_from_a_pipe_or_a_file_is_a_command() {
     assert_eq!(run_with(&mut node.command(["query", "tally", "-"]), b"").text(), "52");
     let hex = run_with(&mut node.command(["apply", "tally", "-", "--hex"]), b"35\n");
     assert_eq!(hex.ok(), "3537");
-    let wide = write_file(node.directory(), "wide.conf", utf16("40\n"));
-    create("other", &wide).failed(2, &["wide.conf is UTF-16", "UTF-8"]);
 
     node.run(["machine", "create", "notes", "--module", &component("notes")]).ok();
     let binary = b"\x01=\xff\n";
     let applied = run_with(&mut node.command(["apply", "notes", "-", "--json"]), binary);
     assert_eq!(applied.json()["ok"]["hex"], "ff0a", "bytes that are not text keep a last line feed");
+
+    let wide = write_file(node.directory(), "wide.txt", utf16("a=b\n"));
+    let applied = node.run(["apply", "notes", &format!("@{wide}"), "--json"]);
+    assert_eq!(applied.json()["ok"], "\0b\0\n\0", "a payload is not converted");
+    assert!(applied.stderr.contains("wide.txt begins with the byte-order mark of UTF-16"), "{applied:?}");
 }
 
 #[test]
@@ -68,7 +71,7 @@ fn a_transaction_is_read_as_it_was_saved_and_never_in_part() {
     let piped = run_with(&mut node.command(["kv", "txn", "-"]), text.as_bytes());
     assert_eq!(piped.json()["succeeded"], true);
     let wide = write_file(node.directory(), "wide.json", utf16(text));
-    node.run(["kv", "txn", &format!("@{wide}")]).failed(2, &["wide.json is UTF-16", "iconv"]);
+    assert_eq!(node.run(["kv", "txn", &format!("@{wide}")]).json()["succeeded"], true);
 
     let revision = || node.run(["kv", "get", "a", "--json"]).json()["revision"].clone();
     let before = revision();
@@ -99,16 +102,14 @@ fn a_script_is_read_as_it_was_saved() {
 fn a_configuration_is_read_as_it_was_saved() {
     let directory = directory();
     let text = "name = \"windows\"\r\n[limits]\r\ncommand_bytes_max = 2000\r\n";
-    let marked = write_file(directory.path(), "marked.toml", format!("\u{feff}{text}"));
-    let node = Node::serve(&directory.path().join("data"), &["--config", &marked]);
-    assert_eq!(node.run(["status", "--json"]).json()["name"], "windows");
-    for (name, bytes, words) in [
-        ("wide.toml", utf16(text), "wide.toml is UTF-16"),
-        ("latin.toml", b"name = 'a'\n# k\xe4se\n".to_vec(), "latin.toml is not UTF-8: line 2"),
-    ] {
-        let path = write_file(directory.path(), name, bytes);
-        offline(&["serve", "--config", &path]).failed(2, &[words]);
+    for (name, bytes) in [("marked", format!("\u{feff}{text}").into_bytes()), ("wide", utf16(text))] {
+        let file = write_file(directory.path(), &format!("{name}.toml"), bytes);
+        let node = Node::serve(&directory.path().join(name), &["--config", &file]);
+        assert_eq!(node.run(["status", "--json"]).json()["name"], "windows");
     }
+
+    let latin = write_file(directory.path(), "latin.toml", b"name = 'a'\n# k\xe4se\n");
+    offline(&["serve", "--config", &latin]).failed(2, &["latin.toml is not UTF-8: line 2"]);
 }
 
 #[test]

@@ -4,27 +4,28 @@
 //! Names and keys are always taken as typed.
 //!
 //! A value keeps every byte of its file. A command, query or configuration loses the line end of a single
-//! line of text, and the byte-order mark of text, because they belong to the file. Bytes that are not text
-//! are never changed.
+//! line of text, and the byte-order mark of text, because they belong to the file. Bytes that are not text in
+//! UTF-8 are never changed.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use bytes::Bytes;
+use encoding_rs::{Encoding, UTF_8};
 
-use crate::cli::Usage;
+use crate::cli::{Usage, output};
 use crate::toolchain::terminal::text;
 
 /// Help text for arguments that are values.
 pub const VALUE_HELP: &str = "\
 @FILE stands for the bytes of a file and - for those of standard input, including a last line end. Write @@ \
-for text that begins with @. (The first release stored @FILE and - themselves.)";
+for text that begins with @.";
 
 /// Help text for arguments that are commands, queries or configurations.
 pub const HELP: &str = "@FILE stands for the bytes of a file and - for those of standard input. A single \
 line of text read from there loses its line end, and text its byte-order mark; other bytes are unchanged. \
-(The first release kept both.) Write @@ for text that begins with @.";
+Write @@ for text that begins with @.";
 
 /// The source of an argument's bytes.
 #[derive(Debug, PartialEq, Eq)]
@@ -77,30 +78,39 @@ pub fn text(argument: &OsStr) -> anyhow::Result<String> {
 /// Returns the command, query or configuration that an argument stands for. With `hex`, decodes it from
 /// hexadecimal digits.
 pub fn read(argument: impl AsRef<OsStr>, hex: bool) -> anyhow::Result<Bytes> {
+    if hex {
+        let digits = String::from_iter(text(argument.as_ref())?.split_ascii_whitespace());
+        let decoded = hex::decode(digits)
+            .map_err(|e| Usage(format!("--hex needs pairs of hexadecimal digits: {e}")))?;
+        return Ok(decoded.into());
+    }
+
     let source = PayloadSource::of(argument.as_ref())?;
-    let mut bytes = source.read()?;
-    if let Some(name) = source.name() {
-        bytes = as_typed(bytes, &name)?;
+    let bytes = source.read()?;
+    let Some(name) = source.name() else { return Ok(bytes.into()) };
+
+    // Binary data may begin with the same two bytes, so this is no error.
+    if Encoding::for_bom(&bytes).is_some_and(|(encoding, _)| encoding != UTF_8) {
+        output::notice(format_args!(
+            "warning: {name} begins with the byte-order mark of UTF-16, and its bytes are sent unchanged: \
+             if it is text, save it as UTF-8"
+        ));
     }
-    if !hex {
-        return Ok(bytes.into());
-    }
-    let digits: Vec<u8> = bytes.into_iter().filter(|byte| !byte.is_ascii_whitespace()).collect();
-    let decoded =
-        hex::decode(&digits).map_err(|e| Usage(format!("--hex needs pairs of hexadecimal digits: {e}")))?;
-    Ok(decoded.into())
+    Ok(Bytes::copy_from_slice(as_typed(&bytes)))
 }
 
-/// Removes from text what belongs to its file: a byte-order mark, and the line end of a single line.
-fn as_typed(bytes: Vec<u8>, name: &str) -> Result<Vec<u8>, Usage> {
-    if text::is_marked_utf16(&bytes) {
-        return Err(text::refuse_utf16(name));
-    }
-    let text = bytes.strip_prefix(text::MARK).unwrap_or(&bytes);
-    let line = text.strip_suffix(b"\n").map_or(text, |line| line.strip_suffix(b"\r").unwrap_or(line));
-    let typed = if line.is_empty() || line.contains(&b'\n') { text } else { line };
+/// Removes from printable text what belongs to its file: a byte-order mark, and the line end of a single
+/// line.
+fn as_typed(bytes: &[u8]) -> &[u8] {
+    let is_printable = |text: &&str| text.chars().all(|c| !c.is_control() || "\t\r\n".contains(c));
+    let Some(text) = str::from_utf8(bytes).ok().filter(is_printable) else { return bytes };
+
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let line = text.strip_suffix('\n').map_or(text, |line| line.strip_suffix('\r').unwrap_or(line));
+    let typed = if line.is_empty() || line.contains('\n') { text } else { line };
+
     // A binary command may consist of a mark or a line end alone.
-    Ok(if text::is_plain(&bytes) && !typed.is_empty() { typed.to_vec() } else { bytes })
+    if typed.is_empty() { bytes } else { typed.as_bytes() }
 }
 
 #[cfg(test)]
@@ -153,7 +163,7 @@ mod tests {
 
     #[test]
     fn a_single_line_of_text_loses_its_end_and_nothing_else_changes() {
-        let read = |bytes: &[u8]| as_typed(bytes.to_vec(), "x").unwrap();
+        let read = |bytes: &[u8]| as_typed(bytes).to_vec();
         for (bytes, typed) in [
             (&b"5\n"[..], &b"5"[..]),
             (b"5\r\n", b"5"),
@@ -173,9 +183,7 @@ mod tests {
             b"\xffabc\n",
             b"\x0a\x03ab\n",
             b"\xff\xfe",
-            b"\xff\xfe\x00",
-            b"\xff\xfe\x01\x00",
-            b"\xff\xfe\x12\x34",
+            b"\xff\xfe5\0\n\0",
             b"\xef\xbb\xbf",
             b"5\x006\x00",
             &every_byte,
@@ -186,7 +194,5 @@ mod tests {
         for byte in 0..=255 {
             assert_eq!(read(&[byte]), [byte], "a single byte");
         }
-        let message = as_typed(b"\xff\xfe5\0\n\0".to_vec(), "a.conf").unwrap_err().to_string();
-        assert!(message.contains("a.conf is UTF-16"), "{message}");
     }
 }

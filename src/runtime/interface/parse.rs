@@ -70,7 +70,7 @@ fn read(text: &str) -> Result<Interface, Flaw> {
     let parse = || {
         let mut sources = wit::SourceMap::default();
         sources.push_str("interface.wit", screened);
-        sources.parse().map_err(|(_, error)| syntax_error(text, &error))
+        sources.parse().map_err(|(_, error)| syntax_error(&error))
     };
     let group = std::panic::catch_unwind(parse)
         .unwrap_or_else(|_| Err(flaw(Span::default(), "the parser of WIT failed on this text")))?;
@@ -97,7 +97,7 @@ fn read(text: &str) -> Result<Interface, Flaw> {
     Ok(interface)
 }
 
-fn syntax_error(text: &str, error: &wit::ParseError) -> Flaw {
+fn syntax_error(error: &wit::ParseError) -> Flaw {
     let mut message = shorten(&error.to_string().replace('\n', "; "), MESSAGE_BYTES_MAX);
     if message.contains("found keyword") {
         message.push_str(" (write `%` before a keyword to use it as a name)");
@@ -108,8 +108,6 @@ fn syntax_error(text: &str, error: &wit::ParseError) -> Flaw {
     } else if message.contains("no `package` header") {
         message =
             "the interface has no package: begin it with a line such as `package local:machine;`".into();
-    } else if text.contains('\0') {
-        message.push_str(" (is the text in UTF-16? Save it as UTF-8)");
     }
     flaw(error.kind().span(), message)
 }

@@ -16,6 +16,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use crate::error::Error;
+use crate::text;
 use crate::time::{self, Clock};
 
 const KEY_BYTES: usize = 32;
@@ -40,25 +41,24 @@ pub enum BackupKey {
 impl BackupKey {
     /// Reads the key. Blocks.
     pub(super) fn load(&self) -> Result<Cipher, Error> {
-        let (subject, text) = match self {
+        let (subject, bytes) = match self {
             BackupKey::File(path) => {
                 (format!("the key file {}", path.display()), std::fs::File::open(path).and_then(read_text))
             }
             BackupKey::Command(command) => ("the output of the key command".into(), output_of(command)),
         };
-        let text = text.map_err(|why| Error::Invalid(format!("cannot read {subject}: {why}")))?;
-        // Editors of Windows begin a file with a byte order mark.
-        let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text).trim_ascii();
-        let form = match str::from_utf8(text) {
-            Ok(text) if !text.contains('\0') => {
+        let bytes = bytes.map_err(|why| Error::Invalid(format!("cannot read {subject}: {why}")))?;
+
+        let form = match text::decode(&bytes) {
+            Ok(text) => {
                 // `xxd -p` wraps its lines.
                 let digits = String::from_iter(text.split_ascii_whitespace());
                 if let Some(key) = decode_key(&digits) {
                     return Ok(Cipher::new(&key));
                 }
-                format!("it has {} bytes", text.len())
+                format!("it has {} bytes", text.trim_ascii().len())
             }
-            _ => "it is binary or in UTF-16, instead of plain text".into(),
+            Err(_) => "it is binary, instead of plain text".into(),
         };
         Err(Error::Invalid(format!(
             "{subject} is no key: {form}, and a key is {KEY_BYTES} random bytes as 64 hexadecimal digits or \

@@ -1,21 +1,19 @@
 //! Reads text files as editors and shells save them.
 //!
-//! Accepts UTF-8 with or without a byte-order mark, and line ends of Unix or Windows. Refuses UTF-16 and
-//! other encodings with advice on how to convert them.
+//! A whole file may be UTF-8, or UTF-16 with a byte-order mark. Input that is read line by line is split
+//! before it is decoded, so it must be UTF-8. Lines may end as on Unix or on Windows.
 
 use std::io::{BufRead, Read};
 use std::path::Path;
 
 use anyhow::Context;
+use encoding_rs::{Encoding, UTF_8};
 
 use crate::terminal::Usage;
 
 /// The size limit of files and standard input: four times the largest command that a node can be configured
 /// to accept, so that it also fits as hexadecimal digits with spaces.
 const BYTES_MAX: u64 = 64 << 20;
-
-/// The byte-order mark of UTF-8.
-pub const MARK: &[u8] = b"\xef\xbb\xbf";
 
 pub fn read_file(path: &Path) -> anyhow::Result<Vec<u8>> {
     let name = path.display();
@@ -44,70 +42,25 @@ pub fn file(path: &Path) -> anyhow::Result<String> {
 /// Decodes the bytes of a file or of standard input. `name` is for error messages.
 ///
 /// # Errors
-/// If the text is UTF-16, or else with the first line that is not UTF-8.
+/// Names the first line that is not valid text.
 pub fn decode(bytes: Vec<u8>, name: &str) -> Result<String, Usage> {
-    String::from_utf8(without_mark(bytes, name)?).map_err(|error| {
-        let at = error.utf8_error().valid_up_to();
-        let line = error.as_bytes()[..at].iter().filter(|byte| **byte == b'\n').count() + 1;
-        let byte = error.as_bytes()[at];
-        Usage(format!("{name} is not UTF-8: line {line} has the byte 0x{byte:02x}; save it as UTF-8"))
-    })
+    let text = statehouse_internal_core::text::decode(&bytes);
+    text.map(String::from).map_err(|why| Usage(format!("{name} {why}")))
 }
 
-/// Removes the byte-order mark, if there is one.
+/// Removes the byte-order mark from the beginning of input that is split into lines as bytes.
 ///
 /// # Errors
-/// If the text is UTF-16.
+/// If the mark is that of UTF-16.
 pub fn without_mark(mut bytes: Vec<u8>, name: &str) -> Result<Vec<u8>, Usage> {
-    if is_utf16(&bytes) {
-        return Err(refuse_utf16(name));
+    let (encoding, mark_bytes) = Encoding::for_bom(&bytes).unwrap_or((UTF_8, 0));
+    if encoding != UTF_8 {
+        let remedy = "save it as UTF-8, or convert it with `iconv -f UTF-16 -t UTF-8`";
+        return Err(Usage(format!("{name} is UTF-16: {remedy}")));
     }
-    if bytes.starts_with(MARK) {
-        bytes.drain(..MARK.len());
-    }
+
+    bytes.drain(..mark_bytes);
     Ok(bytes)
-}
-
-/// Returns the error for text in UTF-16.
-pub fn refuse_utf16(name: &str) -> Usage {
-    Usage(format!("{name} is UTF-16: save it as UTF-8, or convert it with `iconv -f UTF-16 -t UTF-8`"))
-}
-
-/// Whether a text file is UTF-16: it begins with a byte-order mark, or with two ASCII characters of two bytes
-/// each, one of them zero.
-fn is_utf16(bytes: &[u8]) -> bool {
-    let plain = |byte: u8| byte.is_ascii_graphic() || byte.is_ascii_whitespace();
-    match bytes {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => true,
-        [low, 0, next, 0, ..] | [0, low, 0, next, ..] => plain(*low) && plain(*next),
-        _ => false,
-    }
-}
-
-/// Whether bytes that may also be binary are UTF-16: they begin with its byte-order mark and decode as text
-/// with at least one ASCII character, such as a digit, a space or a line end. Binary data hardly ever does.
-pub fn is_marked_utf16(bytes: &[u8]) -> bool {
-    let read: fn([u8; 2]) -> u16 = match bytes {
-        [0xff, 0xfe, _, _, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, _, _, ..] => u16::from_be_bytes,
-        _ => return false,
-    };
-    let units = bytes.chunks_exact(2).map(|pair| read([pair[0], pair[1]]));
-    let mut has_ascii = false;
-    let is_text = char::decode_utf16(units).all(|decoded| {
-        has_ascii |= decoded.as_ref().is_ok_and(char::is_ascii);
-        decoded.is_ok_and(is_shown)
-    });
-    bytes.len().is_multiple_of(2) && is_text && has_ascii
-}
-
-fn is_shown(c: char) -> bool {
-    !c.is_control() || "\t\r\n".contains(c)
-}
-
-/// Whether bytes are printable text: UTF-8 without control characters other than tabs and line ends.
-pub fn is_plain(bytes: &[u8]) -> bool {
-    std::str::from_utf8(bytes).is_ok_and(|text| text.chars().all(is_shown))
 }
 
 /// Refuses text whose lines end with only a carriage return, because it would count as a single line.
@@ -131,6 +84,23 @@ impl<R: BufRead> Lines<R> {
     pub fn of(from: R) -> Lines<R> {
         Lines { from, number: 0 }
     }
+
+    /// Converts the line that was read last.
+    fn text_of(&self, mut line: Vec<u8>) -> Result<String, Usage> {
+        if self.number == 1 {
+            line = without_mark(line, "standard input")?;
+            check_line_ends(&line, "standard input")?;
+        }
+
+        if line.ends_with(b"\n") {
+            line.pop();
+        }
+        if line.ends_with(b"\r") {
+            line.pop();
+        }
+        String::from_utf8(line)
+            .map_err(|_| Usage(format!("line {} is not UTF-8: save the file as UTF-8", self.number)))
+    }
 }
 
 impl<R: BufRead> Iterator for Lines<R> {
@@ -148,52 +118,13 @@ impl<R: BufRead> Iterator for Lines<R> {
             let text = format!("line {number} of standard input has more than {BYTES_MAX} bytes, the limit");
             return Some(Err(Usage(text).into()));
         }
-        if self.number == 1
-            && let Err(why) = check_line_ends(&line, "standard input")
-        {
-            return Some(Err(why.into()));
-        }
-        if line.ends_with(b"\n") {
-            line.pop();
-        }
-        if line.ends_with(b"\r") {
-            line.pop();
-        }
-        Some(match self.number {
-            1 => decode(line, "standard input").map_err(Into::into),
-            // Only the first line can have a byte-order mark.
-            number => String::from_utf8(line)
-                .map_err(|_| Usage(format!("line {number} is not UTF-8: save the file as UTF-8")).into()),
-        })
+        Some(self.text_of(line).map_err(Into::into))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn text_is_read_as_editors_save_it() {
-        for (bytes, text) in [
-            (&b"a\r\nb\n"[..], "a\r\nb\n"),
-            (b"\xef\xbb\xbfk\xc3\xa4se", "k\u{e4}se"),
-            (b"\xef\xbb\xbf", ""),
-            (b"", ""),
-            (b"a", "a"),
-        ] {
-            assert_eq!(decode(bytes.to_vec(), "x").unwrap(), text);
-        }
-    }
-
-    #[test]
-    fn other_encodings_are_named_with_the_remedy() {
-        for utf16 in [&b"\xff\xfe{\0}\0"[..], b"\xfe\xff\0{\0}", b"{\0}\0", b"\0{\0}", b"\xff\xfe"] {
-            let message = decode(utf16.to_vec(), "a.json").unwrap_err().to_string();
-            assert!(message.contains("a.json is UTF-16") && message.contains("iconv"), "{message}");
-        }
-        let message = decode(b"a\nk\xe4se".to_vec(), "a.toml").unwrap_err().to_string();
-        assert!(message.contains("a.toml is not UTF-8: line 2 has the byte 0xe4"), "{message}");
-    }
 
     #[test]
     fn lines_come_without_their_ends_and_the_mark() {

@@ -65,9 +65,10 @@ fn an_interface_is_embedded_from_a_file_of_any_editor() {
     embed(&second, &saved, &second).ok();
     assert!(std::fs::read(&first).unwrap() == std::fs::read(&second).unwrap(), "it replaces the former one");
 
-    let utf16: Vec<u8> = "\u{feff}package a:b;".encode_utf16().flat_map(u16::to_le_bytes).collect();
-    embed(&first, &write_file(directory.path(), "wide.wit", utf16), &second)
-        .failed(2, &["wide.wit", "UTF-16"]);
+    let utf16: Vec<u8> = format!("\u{feff}{FIRST}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    embed(&first, &write_file(directory.path(), "wide.wit", utf16), &second).ok();
+    assert!(std::fs::read(&first).unwrap() == std::fs::read(&second).unwrap(), "UTF-16 gives the same");
+
     let streams = write_file(directory.path(), "bad.wit", FIRST.replace("-> string", "-> stream<u8>"));
     embed(&first, &streams, &second).failed(2, &["bad.wit: line 10", "`find`", "`stream`"]);
     embed(&saved, &saved, &second).failed(1, &["saved.wit", "not a WebAssembly component"]);

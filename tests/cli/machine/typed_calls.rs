@@ -42,7 +42,7 @@ fn arguments_come_from_files_and_json_is_printed_intact() {
     assert_eq!(node.run(["call", "bank", "deposit", "--file", &lines, "5"]).ok(), "5");
     let event = node.run(["watch", "bank", "--from", "2", "--limit", "1"]);
     assert!(event.ok().contains(r#"{"account":"a=\"b\"\r\nc\n","#), "{event:?}");
-    node.run(["call", "bank", "balance", "--file", &file(b"\xff\xfeA\0")]).failed(2, &["UTF-16"]);
+    node.run(["call", "bank", "balance", "--file", &file(b"k\xe4se")]).failed(2, &["is not UTF-8"]);
 
     for word in ["@ann", "-"] {
         node.run(["call", "bank", "deposit", word, "7"]).ok();

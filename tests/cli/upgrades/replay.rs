@@ -82,7 +82,7 @@ fn check_saved_files(file: &str, module: &str) {
     };
     assert!(play(format!("\u{feff}{}", text.replace('\n', "\r\n")).as_bytes()).ok().contains("3 inputs"));
     let utf16 = Vec::from_iter(format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes));
-    play(&utf16).failed(2, &["crash.jsonl is UTF-16"]);
+    assert!(play(&utf16).ok().contains("3 inputs"));
     play(&text.as_bytes()[..text.len() / 2]).failed(2, &["crash.jsonl is cut off"]);
 }
 

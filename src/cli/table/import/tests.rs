@@ -53,14 +53,18 @@ fn all_shapes_of_a_file_give_the_same_rows() {
         (r#"{"id":7,"fullName":"Zoë","age":30,"notes":"}\""}"#, "--key id --ignore notes"),
     ] {
         assert_eq!(read(&people(), file, flags), expected, "{file}");
+
+        let marked = format!("\u{feff}{}", file.trim_start_matches('\u{feff}'));
         for unit in [u16::to_le_bytes, u16::to_be_bytes] {
-            assert_eq!(
-                read(&people(), Vec::from_iter(file.encode_utf16().flat_map(unit)), flags),
-                expected,
-                "{file}"
-            );
+            let wide = Vec::from_iter(marked.encode_utf16().flat_map(unit));
+            assert_eq!(read(&people(), wide, flags), expected, "{file}");
         }
     }
+
+    let unmarked = Vec::from_iter("key,full-name,age\n7,Zoë,30".encode_utf16().flat_map(u16::to_le_bytes));
+    assert!(read(&people(), unmarked.clone(), "").unwrap_err().contains("--encoding utf-16le"));
+    assert_eq!(read(&people(), unmarked, "--encoding utf-16le"), expected);
+
     let windows = *b"key,full-name,age\n7,Zo\xeb,30";
     assert!(read(&people(), windows, "").unwrap_err().starts_with("line 2: the text is not UTF-8"));
     assert_eq!(read(&people(), windows, "--encoding windows-1252"), expected);

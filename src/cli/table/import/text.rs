@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 
 /// The size of a read. The header of CSV must be in the first one.
 const BLOCK_BYTES: usize = 256 << 10;
@@ -34,16 +34,20 @@ impl DecodedText {
         encoding: Option<&'static Encoding>,
     ) -> Result<DecodedText, String> {
         let bytes = read_block(&mut input)?;
-        let detected = match bytes[..] {
+        match bytes[..] {
             [b'P', b'K', 3, 4, ..] | [0xd0, 0xcf, 0x11, 0xe0, ..] => {
                 return Err("the file is a workbook or an archive: save the sheet as CSV".into());
             }
             [0x1f, 0x8b, ..] => return Err("the file is compressed: pipe it through `gunzip`".into()),
-            [0, _, ..] => UTF_16BE,
-            [_, 0, ..] => UTF_16LE,
-            _ => UTF_8,
-        };
-        let decoder = encoding.unwrap_or(detected).new_decoder();
+            [0, _, ..] | [_, 0, ..] if encoding.is_none() => {
+                return Err("the file has zero bytes: for UTF-16 without a byte-order mark, add \
+                            --encoding utf-16le or utf-16be"
+                    .into());
+            }
+            _ => {}
+        }
+
+        let decoder = encoding.unwrap_or(UTF_8).new_decoder();
         let mut text = DecodedText {
             input,
             decoder,
