@@ -1,4 +1,6 @@
 //! gzip (RFC 1952) from pieces that were compressed separately, so that many streams can share a piece.
+//!
+//! The gzip encoder of `flate2` writes one whole stream, so it would compress a shared piece again for each.
 
 use bytes::BufMut;
 use crc32fast::Hasher;

@@ -1,6 +1,8 @@
 //! The values of an application's file, each with its key and its line.
 //!
 //! Promises: an error names the file, the line and the key. It repeats no value, except names and paths.
+//!
+//! That is why serde does not read the file: its errors repeat the wrong value, which may be a secret.
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};

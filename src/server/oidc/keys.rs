@@ -1,4 +1,6 @@
 //! Reads JSON Web Key Sets (RFC 7517), and verifies signatures with their keys.
+//!
+//! `aws-lc-rs` verifies the signatures directly, because `jsonwebtoken` 12 lacks ES512.
 
 use aws_lc_rs::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
 use base64::Engine as _;

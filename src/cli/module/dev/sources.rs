@@ -1,7 +1,13 @@
 //! Watches the source files of a project, by polling their metadata.
 //!
-//! Polling works on every file system, also in containers and on network drives. Promises: takes at most a
-//! tenth of the time, and never reports the output of a build or the temporary file of an editor.
+//! Promises: takes at most a tenth of the time, and never reports the output of a build or the temporary file
+//! of an editor.
+//!
+//! Polling works on every file system. The crate `notify` documents that its events may be missing on network
+//! drives and on Windows's drives under WSL2, and that it fails in Docker's emulation on Apple's processors.
+//!
+//! The crate `ignore` would replace only the walk. The lists of names would stay, because a project's
+//! `.gitignore` may lack its editor's files, and may name generated sources that the build reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Metadata};

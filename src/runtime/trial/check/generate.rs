@@ -32,7 +32,8 @@ const ADVANCES_MS: [u64; 6] = [1, 100, 1_000, 10_000, 60_000, 3_600_000];
 /// Times to live of clients' leases.
 const TTLS_MS: [u64; 3] = [500, 10_000, 600_000];
 
-/// A repeatable random number generator (splitmix64).
+/// A repeatable random number generator (splitmix64). A printed seed must give the same run in later builds,
+/// which the standard generators of `rand` do not promise.
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 

@@ -7,6 +7,12 @@
 //! after a call as before it, as those of a C program are. Must never run in a node: it reads this computer's
 //! files.
 //!
+//! `wasmtime-wizer` could replace only `image`; this is from reading the source of 48.0.12, not from a run.
+//! It saves the mutable globals too, and writes them into each module that defines one. Such a module can
+//! then differ from the one whose compiled code is cached. Its own runner also needs features of wasmtime
+//! that a node does not have, such as `async`, `threads` and `cache`. Without that runner, we would have to
+//! implement its asynchronous `ComponentInstanceState`.
+//!
 //! # Layout
 //! - `image`: rewrites the component; `files`: WASI's file system and streams
 

@@ -1,4 +1,8 @@
 //! The response for a file of a site: its type, caching, compression and ranges (RFC 9110).
+//!
+//! The crate `headers` does not replace the parsing here. Its `Range` (0.4) neither cuts a range at the end
+//! of the file nor answers a suffix that is longer than the file, so those rules would stay. It would also
+//! link a second version of `sha1`.
 
 use std::ops::Range;
 use std::sync::Arc;
