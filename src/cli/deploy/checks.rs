@@ -124,10 +124,10 @@ async fn compare(
             false => refusals.push(format!("this would break clients, which --force accepts: {change}")),
         }
     }
-    let mut tables = command.compare(client, &artifact.module, true).await?.context(
-        "the node's release cannot check it: upgrade Statehouse on all nodes, or use `statehouse machine \
-         upgrade`",
-    )?;
+    let mut tables = command
+        .compare(client, &artifact.module, true)
+        .await?
+        .context("the check of its tables needs the right to change the machine")?;
     if !options.accept_data_loss {
         let losses = tables.data_losses.drain(..);
         refusals.extend(

@@ -4,8 +4,6 @@
 
 use crate::cli::application::Application;
 use crate::cli::output;
-use crate::client::Client;
-use crate::error::Error;
 use crate::trial::shadow::rehearsal::invariants::InvariantReport;
 use crate::trial::shadow::rehearsal::report::RehearsalReport;
 
@@ -30,7 +28,7 @@ pub fn judge(
         let results = Vec::from_iter(report.invariants.iter().filter(|it| it.query == spec.query));
         let name = format!("the invariant `{}`", spec.query);
         let problem = match results[..] {
-            [] => Some("was not checked, because that needs cluster version 10".into()),
+            [] => Some("was not checked by the rehearsal".into()),
             _ => results.iter().copied().find_map(problem_of),
         };
         match problem {

@@ -2,7 +2,7 @@
 //!
 //! An export begins with a header, which has the field `export`, and ends with a trailer, which has the field
 //! `exported`. A header without a trailer is an error. Rows without a header are accepted with a warning:
-//! release 0.2.0 wrote neither line, and files that people write have none.
+//! `--no-trailer` writes neither line, and files that people write have none.
 
 use serde_json::{Value, json};
 
@@ -118,8 +118,8 @@ impl ExportLines {
                 format!("{name} was edited: {written} rows were exported, and {read} were found")
             }
             None if self.has_unchecked_rows || !self.has_trailer => format!(
-                "cannot check that {name} is complete: it has no header and trailer, like exports of release \
-                 0.2.0 and files written by hand"
+                "cannot check that {name} is complete: it has no header and trailer, like exports with \
+                 --no-trailer and files written by hand"
             ),
             None => return,
         };

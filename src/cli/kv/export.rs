@@ -32,7 +32,7 @@ pub struct KvExport {
     /// Export the store as it was at this revision
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
     rev: Option<i64>,
-    /// Print only the keys, without the header and the trailer, as release 0.2.0 did
+    /// Print only the lines of the keys, without the header and the trailer by which an import detects a cut
     #[arg(long)]
     no_trailer: bool,
 }

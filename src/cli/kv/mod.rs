@@ -230,8 +230,8 @@ impl Store<'_> {
     ) -> anyhow::Result<(DeleteRangeResponse, u64)> {
         if !self.global.json {
             output::notice(
-                "this machine has the builtin:kv of an earlier release, so the keys are deleted in parts: \
-                 `statehouse machine upgrade` mends that",
+                "this machine's module cannot delete so many keys at once, so they are deleted in parts: \
+                 `statehouse machine upgrade NAME --module builtin:kv` mends that",
             );
         }
         let (progress, mut parts) = (progress("deleted")?, 0);

@@ -25,7 +25,6 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context;
 use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
@@ -43,11 +42,9 @@ use crate::catalog::{REPLICAS_DEFAULT, REPLICAS_MAX};
 use crate::client::Client;
 use crate::config::ETCD_MACHINE;
 use crate::error::Error;
-use crate::id::ClusterVersion;
 use crate::id::{Digest, NodeId, Revision};
 use crate::kv::Call;
 use crate::kv::messages::RangeRequest;
-use crate::machine::settings::Settings;
 use crate::messages::calls::GetFiguresResponse;
 use crate::messages::{Consistency, MachineInfo, MemberInfo, ReplicaReport, VerifiedReplica};
 use crate::proto::v1;
@@ -71,10 +68,14 @@ pub enum Machine {
             2c26b46b68ffc68ff99b453c1d30413413422d706483bfa0f98a5e886266e7ae", payload::HELP))]
     Create(CreateCommand),
     /// Change settings of a machine: its limits, how much history is kept
-    #[command(after_help = "leases_max, sessions_max: the most that may exist at the same time\n\
+    #[command(after_help = "leases_max: the most leases that may exist at the same time\n\
+            sessions_max: the most sessions that may be open at the same time\n\
             session_window: commands of a session that may be unacknowledged\n\
-            history_revisions, history_age, history_bytes: how much event history is kept for watchers\n\
-            command_rate, watches_max: the most commands of clients a second, and watches at a node\n\
+            history_revisions: the most revisions whose events are kept for watchers\n\
+            history_age: how long events are kept for watchers\n\
+            history_bytes: the most bytes of events that are kept for watchers\n\
+            command_rate: the most commands of clients a second\n\
+            watches_max: the most watches of the machine that one node serves\n\
             state_bytes_max: the most bytes of keys and values, for a machine of the world `stored`\n\
             idempotency_ttl: how long idempotency keys are kept\n\
             idempotency_bytes: the most bytes of a user's idempotency keys and their answers\n\
@@ -122,9 +123,11 @@ pub enum Machine {
         state: String,
     },
     /// Give a machine a new secret seed for its random numbers
-    #[command(after_help = "New machines have one. The numbers of a machine from release 0.3.0 or earlier \
-            can be predicted until it gets one. Also replaces a seed that may have leaked with a \
-            backup.\n\nExamples:\n  statehouse machine seed-random lottery")]
+    #[command(
+        after_help = "Use it if the seed may have leaked with a backup, or if the machine has none, so \
+            that its numbers can be predicted. New machines have one.\n\nExamples:\n  \
+            statehouse machine seed-random lottery"
+    )]
     SeedRandom {
         /// Name of the machine
         name: String,
@@ -209,7 +212,7 @@ pub enum Machine {
     Export {
         /// Name of the machine
         name: String,
-        /// Leave out the last line, by which an import detects a cut, as release 0.2.0 did
+        /// Leave out the last line, by which an import detects a cut
         #[arg(long)]
         no_trailer: bool,
     },

@@ -392,7 +392,7 @@ fn preview_lines(
         }
         match &preview.effects {
             Some(effects) => lines.extend(external_effects::lines(effects)),
-            None => lines.push("warning: the node's release cannot count messages and webhooks".into()),
+            None => lines.push("warning: messages and webhooks were not counted".into()),
         }
     }
     lines.extend(warnings(preview));

@@ -81,7 +81,7 @@ impl UpgradeCommand {
         let is_other = before.as_ref().is_none_or(|machine| machine.module != module);
         let tables = self.compare(client, &module, self.accept_data_loss && is_other).await?;
         let may_migrate = tables.is_some() && interface.is_some();
-        let (is_unchecked, tables) = (tables.is_none() && interface.is_some(), tables.unwrap_or_default());
+        let tables = tables.unwrap_or_default();
         let mut build = self.index_build(client, &module, &tables).await?;
         let is_immediate = self.skips_build() && build.before.len() + build.afterwards.len() > 0;
         if is_immediate {
@@ -96,9 +96,6 @@ impl UpgradeCommand {
         let mut machine = machine.ok_or_else(|| Error::Unknown("an answer without a machine".into()))?;
         let versions = machine.versions.take();
         let machine = MachineInfo::try_from(machine)?;
-        if is_unchecked {
-            output::notice("warning: the node's release does not check tables and tasks before an upgrade");
-        }
         if is_paused {
             output::notice(pause_warning(&machine.name, self.guard.is_some()));
         }
