@@ -7,7 +7,6 @@ use crate::config::ConfigFile;
 use indicatif::HumanBytes;
 
 use super::settings;
-use crate::config::Limits;
 use crate::machine::settings::Unit;
 use crate::memory::{self, BUDGET_BYTES_MIN, Evictable, Share};
 

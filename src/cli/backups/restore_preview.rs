@@ -11,7 +11,6 @@ use crate::backup::{OnProgress, RestorePlan};
 use crate::catalog::Destination;
 use crate::cli::lifecycle::NODE_NAME;
 use crate::client::Client;
-use crate::id::ClusterVersion;
 use crate::machine::outbox::Accounts;
 use crate::messages::backup::Manifest;
 use crate::messages::{MessageEffects, PairEffect};

@@ -9,7 +9,7 @@ use anyhow::Context;
 use statehouse_internal_client::access::v1::{
     ErrorStatus, Hook, ReservedFunctions, ResponseKind, Route, Routes, Schedule,
 };
-use statehouse_internal_client::access::{ApplicationList, Binding, BindingAction, RoleGrant};
+use statehouse_internal_client::access::{ApplicationList, Binding, BindingAction};
 use statehouse_internal_server::bindings::schemes::rules_of;
 use statehouse_internal_server::bindings::{self, Calendar};
 
@@ -19,7 +19,6 @@ use super::plan::{DeployAction, DeployPlan};
 use crate::cli::application::Application;
 use crate::cli::output;
 use crate::client::Client;
-use crate::id::ClusterVersion;
 use crate::interface::Interface;
 use crate::machine::environment;
 use crate::time::Clock;

@@ -1,6 +1,5 @@
 //! `statehouse application`: lists and removes the records and bindings that `deploy` keeps in a cluster.
 
-use anyhow::Context;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
@@ -12,7 +11,6 @@ use crate::access::{
 use crate::cli::{Global, output};
 use crate::client::Client;
 use crate::error::Error;
-use crate::id::ClusterVersion;
 
 const KINDS: [PartKind; 4] = [PartKind::Machine, PartKind::Role, PartKind::Issuer, PartKind::Destination];
 

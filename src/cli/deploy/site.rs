@@ -25,7 +25,6 @@ use super::site_folder::{FolderFile, SITE_BYTES_MAX, SITE_FILES_MAX, SiteFolder,
 use crate::cli::application::{Application, LOGIN_PATH};
 use crate::cli::{duration, output};
 use crate::client::{Client, Kv, KvPages, span};
-use crate::id::ClusterVersion;
 use crate::kv::messages::{Compare, RangeRequest, RequestOp, TxnRequest};
 use crate::time::Clock;
 

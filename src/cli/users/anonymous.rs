@@ -1,6 +1,5 @@
 //! `statehouse auth anonymous`: shows and sets the role of callers without a token.
 
-use anyhow::Context;
 use clap::Args;
 use serde_json::json;
 
@@ -9,7 +8,6 @@ use super::limits::{self, LimitOptions};
 use crate::access::{AnonymousAccess, EnvironmentRole, check_name};
 use crate::cli::{Global, Usage, output};
 use crate::client::Client;
-use crate::id::ClusterVersion;
 use crate::machine::environment;
 
 #[derive(Debug, Args)]
