@@ -152,8 +152,8 @@ fn copy_hooked(tools: &Tools, root: &Path, site: &Path) -> anyhow::Result<Option
 /// The lines of a file, without comments and empty lines. A file that cannot be read has none.
 pub fn lines(file: &Path) -> Vec<String> {
     let bytes = std::fs::read(file).unwrap_or_default();
-    // Installers accept UTF-16, which PowerShell writes. Its ASCII remains when the other bytes are removed.
-    let text = String::from_utf8_lossy(&bytes).replace(['\0', '\u{feff}', char::REPLACEMENT_CHARACTER], "");
+    // Installers accept UTF-16, which PowerShell writes. An invalid byte must not hide the other lines.
+    let (text, _, _) = encoding_rs::UTF_8.decode(&bytes);
     let lines = text.lines().map(|line| line.split(" #").next().unwrap_or_default().trim());
     lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(str::to_owned).collect()
 }
