@@ -1,8 +1,7 @@
 //! Builds a project of JavaScript or TypeScript.
 //!
 //! Node.js runs the files of `../js`: `tool` installs packages and bundles the machine, and `guest` becomes
-//! part of that bundle. Both are copied into the project first. `quickjs` turns the bundle into a component,
-//! except for projects of releases up to 0.2: for those, `tool` runs componentize-js.
+//! part of that bundle. Both are copied into the project first. `quickjs` turns the bundle into a component.
 
 pub(crate) mod quickjs;
 
@@ -42,13 +41,11 @@ const FILES: &[(&str, &str)] = files![
     "guest/quickjs/encoding.js",
     "guest/quickjs/engine.js",
     "guest/refused.js",
-    "guest/spidermonkey.js",
     "guest/stage.js",
     "package-lock.json",
     "package.json",
     "tool/bundle.js",
     "tool/checker.js",
-    "tool/componentize.js",
     "tool/diagnose.js",
     "tool/failure.js",
     "tool/library.js",
@@ -105,9 +102,8 @@ impl Tools<'_> {
         language: &str,
         misjudges_access: bool,
     ) -> anyhow::Result<Built> {
-        let component = self.scratch("machine.wasm")?;
         let mut command = Command::new(node);
-        command.arg(folder.join("tool/main.js")).args([language, self.world.name()]).arg(&component);
+        command.arg(folder.join("tool/main.js")).args([language, self.world.name()]);
         let optional = OPTIONAL_IMPORTS.iter().map(|import| import.name);
         command.args(
             optional.filter(|name| self.world == World::Stored || !["access", "cursors"].contains(name)),
@@ -123,13 +119,13 @@ impl Tools<'_> {
                 reason => bail!("{reason}"),
             }
         }
-        if !component.exists() {
-            let bundle = crate::project_build::read(&folder.join("bundle.js"))?;
-            project_build::write(
-                &component,
-                &quickjs::build(&String::from_utf8_lossy(&bundle), self.world, Clock::start().now().wall_ms)?,
-            )?;
-        }
+
+        let bundle = project_build::read(&folder.join("bundle.js"))?;
+        let time_ms = Clock::start().now().wall_ms;
+        let built = quickjs::build(&String::from_utf8_lossy(&bundle), self.world, time_ms)?;
+
+        let component = self.scratch("machine.wasm")?;
+        project_build::write(&component, &built)?;
         Ok(Built::Component(component))
     }
 }

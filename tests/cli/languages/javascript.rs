@@ -246,8 +246,11 @@ fn the_engine_converts_the_values_of_the_host_and_hides_its_garbage_collection()
     assert_eq!(project.optional_imports(), [""; 0]);
 }
 
-/// Plays the machine `messages`, which shows the values that the engine passes to it.
-fn uses_messages(project: &Project) {
+/// The machine `messages` shows the values that the engine passes to it.
+#[test]
+#[ignore = "needs Node.js: make test-guests"]
+fn a_machine_on_bytes_uses_messages() {
+    let project = Project::new("js", "stored").with("messages");
     let log = project.plays("", &[("wrong", "the host takes bytes")]);
     let lines = [
         "bigint:1 undefined:undefined undefined:undefined",
@@ -260,19 +263,19 @@ fn uses_messages(project: &Project) {
 
 #[test]
 #[ignore = "needs Node.js: make test-guests"]
-fn a_machine_on_bytes_uses_messages() {
-    uses_messages(&Project::new("js", "stored").with("messages"));
-}
+fn a_project_with_componentize_js_is_refused_with_the_tools_of_a_new_one() {
+    let project = Project::new("js", "stored");
+    let manifest: Value = serde_json::from_str(&project.read("package.json")).unwrap();
+    let esbuild = manifest["devDependencies"]["esbuild"].as_str().unwrap();
 
-#[test]
-#[ignore = "needs componentize-js: make test-guests"]
-fn a_machine_uses_messages_with_the_engine_of_release_0_2_unless_its_contract_is_too_old() {
-    let project = Project::new("js", "stored").with("former").with("messages");
-    std::fs::remove_file(project.folder.join("package-lock.json")).unwrap();
-    uses_messages(&project);
-    let contract = project.read("wit/machine.wit");
-    project.write("wit/machine.wit", contract.replace("messages", "other"));
-    project.is_refused(&["wit/machine.wit", "lacks the interface `messages`", "module new"]);
+    project.declare("devDependencies", json!({"@bytecodealliance/componentize-js": "0.23.0"}));
+    project.is_refused(&[
+        "`npm uninstall @bytecodealliance/componentize-js @bytecodealliance/preview2-shim`",
+        &format!("`npm install --save-dev -E esbuild@{esbuild}`"),
+    ]);
+
+    project.declare("devDependencies", json!({"esbuild": esbuild}));
+    build(&project.folder);
 }
 
 #[test]
@@ -290,28 +293,4 @@ fn a_typed_machine_imports_messages_only_if_it_uses_them() {
         build(&project.folder);
         assert_eq!(project.optional_imports(), ["identity", "messages"], "{added}");
     }
-}
-
-#[test]
-#[ignore = "needs componentize-js and npm's registry: make test-guests"]
-fn a_project_of_release_0_2_keeps_its_engine_and_gets_packages_and_refusals() {
-    let project = Project::new("ts", "stored").with("former");
-    std::fs::remove_file(project.folder.join("package-lock.json")).unwrap();
-    // npm need not install the engine again, which is in `PATH`.
-    super::append(&project.folder, "statehouse.toml", "install = false\n");
-    project.declare("dependencies", json!({"decimal.js": "10.6.0"}));
-    project.run(Command::new("npm").args(["install", "--omit=dev", "--no-audit", "--no-fund"])).ok();
-    let machine = project.read("machine.ts");
-    project.write("machine.ts", format!("export const begun = Date.now();\n{machine}"));
-    project.is_refused(&["machine.ts:1: Date.now() is called at import"]);
-
-    project.write("machine.ts", machine);
-    let crashes = [
-        ("wait", "machine.ts:12: setTimeout is not available"),
-        ("wrong", "the host takes bytes, such as a Uint8Array, and was given a string"),
-        ("many", "at apply (machine.ts:14)"),
-    ];
-    project.plays("", &crashes);
-    let bytes = std::fs::metadata(project.folder.join("tally.component.wasm")).unwrap().len();
-    assert!(bytes > 10_000_000, "{bytes} bytes are too few for the engine of componentize-js");
 }

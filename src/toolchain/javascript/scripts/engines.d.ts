@@ -1,4 +1,4 @@
-// The types of what the engines provide and TypeScript does not know. Only the type checker reads this file.
+// The types of what the engine provides and TypeScript does not know. Only the type checker reads this file.
 
 /** The native functions of `guests/quickjs` that are not the host's. */
 declare module "statehouse:engine" {

@@ -14,21 +14,21 @@ const ORIGINS = "the origins of the bundle's lines";
 /** @returns {Origins} */
 export const origins = () => JSON.parse(ORIGINS);
 
-/** A frame of QuickJS, `at name (file:1:2)`, or of SpiderMonkey, `name@file:1:2`. */
-const FRAME = /^\s*(?:at (?:(.*) \()?|([^@]*)@)?.*bundle\.js:(\d+)/;
+/** A frame of QuickJS, `at name (file:1:2)`. */
+const FRAME = /^\s*(?:at (?:(.*) \()?)?.*bundle\.js:(\d+)/;
 
 /**
  * Returns the frames of a stack trace that are in the project or its packages.
  * @param {string} stack
  * @param {Origins} origins
  */
-export function framesOf(stack, { files, runs }) {
+function framesOf(stack, { files, runs }) {
   return stack.split("\n").flatMap((frame) => {
     const parts = FRAME.exec(frame);
-    const at = Number(parts?.[3]);
+    const at = Number(parts?.[2]);
     const [start, file, line] = runs.findLast(([start]) => start <= at) ?? [0, -1, 0];
     if (!parts || file < 0) return [];
-    return [{ name: parts[1] || parts[2] || "<anonymous>", position: `${files[file]}:${line + at - start}` }];
+    return [{ name: parts[1] || "<anonymous>", position: `${files[file]}:${line + at - start}` }];
   });
 }
 

@@ -4,12 +4,12 @@ import { described } from "./crash.js";
 import { stage } from "./stage.js";
 
 /**
- * The parts that differ between the engines.
+ * The functions of the engine that the exports need.
  * @typedef {object} Engine
  * @property {(value: unknown) => boolean} isBuffer
  * @property {(value: any) => unknown} toBytes Converts an answer to the form that the bindings take.
  * @property {<T>(outcome: T) => T} complete Runs the promise jobs of a call that has returned `outcome`.
- *   If the engine cannot return a promise to the host, it returns the promise's value or throws its reason.
+ *   If that is a promise, it returns the promise's value or throws its reason.
  * @property {(owner: any, name: string, finish: (outcome: unknown) => unknown) => unknown} exported Returns the
  *   export that calls `owner[name]`. `finish` takes its outcome, or a rejected promise if it has thrown.
  */

@@ -1,4 +1,4 @@
-// Makes the globals of either engine safe for a replicated machine, before any of its code runs.
+// Makes the globals of the engine safe for a replicated machine, before any of its code runs.
 
 import { isPackageLoading } from "./crash.js";
 import { REFUSED } from "./refused.js";
@@ -34,7 +34,7 @@ function guard(target, name, call) {
 
 function guardClock() {
   guard(Date, "now", "Date.now()");
-  // For QuickJS, `Date` is a proxy already, and each proxy costs more fuel than the date.
+  // `Date` is a proxy already, and each proxy costs more fuel than the date.
   const PlainDate = /** @type {DateConstructor} */ (Date.prototype.constructor);
   /** @type {DateConstructor} */
   const guarded = new Proxy(Date, {
@@ -50,12 +50,12 @@ function guardClock() {
     },
   });
   define(Date.prototype, { constructor: guarded });
-  // The engines count from the moment of the build.
+  // The engine counts from the moment of the build.
   define(globalThis, { Date: guarded, performance: { timeOrigin: 0, now: () => Date.now() } });
 }
 
 function guardRandomness() {
-  // The engines seed their generators only once, so a replica that restores a snapshot would continue with
+  // The engine seeds its generator only once, so a replica that restores a snapshot would continue with
   // other numbers. The host derives its random bytes from each input, so they are the same on every replica.
   const [seeded, words] = [Math.random, new Uint32Array(2)];
   const fill = crypto.getRandomValues.bind(crypto);

@@ -1,6 +1,6 @@
 // Makes sure that `Intl` and the methods that take a locale answer for that locale or fail by name.
 //
-// The engines have no `Intl`, and their `toLocaleString` ignores its arguments. The build adds the formatters
+// The engine has no `Intl`, and its `toLocaleString` ignores its arguments. The build adds the formatters
 // of FormatJS that the machine mentions. Those would fall back to another locale or calendar without an error.
 
 import { Collator } from "./collator.js";
@@ -117,7 +117,7 @@ function defineMethods() {
 }
 
 /**
- * Passes the locale to each element, which the engines do not.
+ * Passes the locale to each element, which the engine does not.
  * @this {ArrayLike<any>}
  * @param {unknown[]} values
  */

@@ -27,11 +27,11 @@ const SUBTLE =
   "crypto.subtle is not available: use the packages @noble/hashes, @noble/ciphers or @noble/curves";
 
 /**
- * Leaves the host's interfaces as imports. For QuickJS, it also refuses those that the world lacks.
+ * Leaves the host's interfaces as imports, and refuses those that the world lacks.
  * @param {Project} project
  * @returns {Plugin}
  */
-function hostInterfaces({ world, optionalImports, isQuickJs }) {
+function hostInterfaces({ world, optionalImports }) {
   const known = [...INTERFACES, ...optionalImports, world === "stored" ? "store" : "snapshot-stream"];
   const added = resolve(FOLDER, "guest");
   return {
@@ -39,7 +39,7 @@ function hostInterfaces({ world, optionalImports, isQuickJs }) {
     setup(build) {
       build.onResolve({ filter: /^(statehouse|wasi):/ }, ({ path, importer }) => {
         const isKnown = known.some((name) => path === `statehouse:machine/${name}@0.1.0`);
-        if (isKnown || !isQuickJs || importer.startsWith(added)) return { path, external: true };
+        if (isKnown || importer.startsWith(added)) return { path, external: true };
         const text = `the world ${world} has no "${path}": import statehouse:machine/NAME@0.1.0, where NAME is one of`;
         return { errors: [{ text: `${text} ${known.join(", ")}` }] };
       });
@@ -68,7 +68,7 @@ async function bundled(project, entry, more = {}) {
     format: "esm",
     target: "es2024",
     // The engine of `guests/quickjs` takes the exports as soon as the top level has run.
-    supported: { "dynamic-import": false, "top-level-await": !project.isQuickJs },
+    supported: { "dynamic-import": false, "top-level-await": false },
     // Packages offer their code without modules of Node.js and without the DOM under these conditions.
     platform: "browser",
     conditions: ["worker", "module"],
@@ -115,7 +115,7 @@ function isOwn(file) {
  * @param {string[]} watched Globals whose uses appear in the code with the prefix `GLOBAL`.
  */
 export async function survey(project, watched) {
-  const refused = new Map(project.isQuickJs ? [...REFUSED, ["crypto.subtle", SUBTLE]] : REFUSED);
+  const refused = new Map([...REFUSED, ["crypto.subtle", SUBTLE]]);
   const marked = (/** @type {string} */ name) => GLOBAL + name.replace(".", "$");
   const define = Object.fromEntries([...refused.keys(), ...watched].map((name) => [name, marked(name)]));
   // Without comments, which may mention anything.
@@ -139,7 +139,7 @@ export async function survey(project, watched) {
 }
 
 /**
- * Bundles polyfills into one statement on one line. They are minified, because the engines keep the source.
+ * Bundles polyfills into one statement on one line. They are minified, because the engine keeps the source.
  * @param {string[]} files
  */
 async function minified(files) {
@@ -167,5 +167,5 @@ export async function bundle(project, entry, polyfills) {
   const origins = originsOf(code, sourceMap);
   const literal = JSON.stringify(JSON.stringify(origins));
   const mapped = code.replace(`"the origins of the bundle's lines"`, () => literal);
-  return { code: mapped.replace(POLYFILLS, () => added), origins };
+  return mapped.replace(POLYFILLS, () => added);
 }

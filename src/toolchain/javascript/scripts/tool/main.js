@@ -1,22 +1,20 @@
 // Bundles the machine of the project in the current folder:
 //
 //     node main.js [--no-install] [--no-types] [--misjudges-access] \
-//         js|ts stored|resident COMPONENT OPTIONAL_IMPORT...
+//         js|ts stored|resident OPTIONAL_IMPORT...
 //
 // `statehouse module build` copies this folder and `../guest` into the project's build/statehouse, and runs this
-// file. It then stores build/statehouse/bundle.js in QuickJS, unless the project keeps SpiderMonkey: for that
-// engine, this program writes COMPONENT. If the build fails, the reason is the standard output.
+// file. It then stores build/statehouse/bundle.js in QuickJS. If the build fails, the reason is the standard output.
 
 import * as fs from "node:fs";
 import { join, relative } from "node:path";
 import { parseArgs } from "node:util";
 
 import { POLYFILLS, bundle, survey } from "./bundle.js";
-import { componentize } from "./componentize.js";
 import { Failure } from "./failure.js";
 import { findLibrary, libraryImports } from "./library.js";
 import { BUNDLE, FOLDER } from "./origins.js";
-import { SPIDERMONKEY, dependenciesOf, readJson } from "./packages.js";
+import { readJson, refuseComponentizeJs } from "./packages.js";
 import { WEB_GLOBALS, polyfillsOf } from "./polyfills.js";
 import { checkTypes, listedMachine } from "./typescript.js";
 import { findWorkspace, install } from "./workspace.js";
@@ -30,8 +28,6 @@ import { findWorkspace, install } from "./workspace.js";
  * @property {boolean} misjudgesAccess Whether an earlier attempt has guessed wrongly about the import `access`.
  * @property {string} world
  * @property {string[]} optionalImports The interfaces that only the extended worlds have.
- * @property {boolean} isQuickJs Otherwise the engine is SpiderMonkey, as in projects of releases up to 0.2.
- * @property {string} component The file to write for SpiderMonkey.
  */
 
 /**
@@ -49,9 +45,9 @@ function specifier(file) {
  * @param {string | undefined} library The folder of the guest library.
  * @param {string[]} imports The interfaces that the library of a typed project needs.
  */
-function writeEntry({ machine, world, isQuickJs }, locales, library, imports) {
+function writeEntry({ machine, world }, locales, library, imports) {
   const setup = [
-    `export { engine } from "./guest/${isQuickJs ? "quickjs/engine" : "spidermonkey"}.js";`,
+    'export { engine } from "./guest/quickjs/engine.js";',
     'import "./guest/guards.js";',
     'import { guardIntl } from "./guest/intl.js";',
     'import { stage } from "./guest/stage.js";',
@@ -88,9 +84,7 @@ async function build(project) {
   const { files, locales } = await polyfillsOf(project, surveyed);
   const imports = library ? libraryImports(surveyed, library, project.misjudgesAccess) : [];
   const entry = writeEntry(project, locales, library, imports);
-  const bundled = await bundle(project, entry, files);
-  fs.writeFileSync(BUNDLE, bundled.code);
-  if (!project.isQuickJs) await componentize(project, bundled);
+  fs.writeFileSync(BUNDLE, await bundle(project, entry, files));
 }
 
 /** @param {Omit<Project, "machine">} project */
@@ -117,21 +111,20 @@ async function buildTypeScript(project) {
 
 try {
   const { values: flags, positionals } = parseArgs({ strict: false });
-  const [language, world = "", component = "", ...optionalImports] = positionals;
+  const [language, world = "", ...optionalImports] = positionals;
   const manifest = readJson("package.json");
+  refuseComponentizeJs(manifest);
+
   const settings = {
     manifest,
     workspace: await findWorkspace(),
     world,
     optionalImports,
-    component,
     isTypeScript: language === "ts",
-    isQuickJs: !(SPIDERMONKEY in dependenciesOf(manifest)),
     misjudgesAccess: Boolean(flags["misjudges-access"]),
   };
   if (!flags["no-install"]) await install(settings.workspace, manifest);
-  // Only the build for SpiderMonkey writes this file, so an earlier one must not be taken for its result.
-  fs.rmSync(component, { force: true });
+
   const project = { ...settings, machine: await findMachine(settings) };
   await (project.isTypeScript && !flags["no-types"] ? buildTypeScript(project) : build(project));
 } catch (error) {

@@ -9,12 +9,8 @@ import { fileURLToPath } from "node:url";
 import { Failure } from "./failure.js";
 import { run } from "./run.js";
 
-export const SPIDERMONKEY = "@bytecodealliance/componentize-js";
-
 /** The packages that may be in `PATH` instead of the project, each with the program that shows this. */
 export const PROGRAMS = new Map([
-  [SPIDERMONKEY, "componentize-js"],
-  ["@bytecodealliance/preview2-shim", "componentize-js"],
   ["esbuild", "esbuild"],
   ["typescript", "tsc"],
 ]);
@@ -51,6 +47,22 @@ export function isUtf16(bytes) {
  */
 export function dependenciesOf(manifest) {
   return { ...manifest?.dependencies, ...manifest?.devDependencies };
+}
+
+/**
+ * Fails if the project expects the engine of componentize-js, whose globals and results differ from QuickJS's.
+ * @param {any} manifest
+ */
+export function refuseComponentizeJs(manifest) {
+  const tool = "@bytecodealliance/componentize-js";
+  if (!(tool in dependenciesOf(manifest))) return;
+
+  const { esbuild } = dependenciesOf(readJson(join(PINNED, "package.json")));
+  throw new Failure(
+    "package.json lists componentize-js, but the build has its own engine: " +
+      `run \`npm uninstall ${tool} @bytecodealliance/preview2-shim\` ` +
+      `and \`npm install --save-dev -E esbuild@${esbuild}\``,
+  );
 }
 
 /**

@@ -177,7 +177,7 @@ async function intlOf(project, survey) {
  */
 export async function polyfillsOf(project, survey) {
   const isUsed = (/** @type {string} */ name) => new RegExp(`(${GLOBAL}|\\.)${name}\\b`).test(survey.code);
-  const used = [...WEB_GLOBALS].filter(([name]) => project.isQuickJs && isUsed(name));
+  const used = [...WEB_GLOBALS].filter(([name]) => isUsed(name));
   const modules = used.length > 0 ? await provide(["core-js"]) : "";
   const { files, locales } = await intlOf(project, survey);
   return { files: [...used.map(([, file]) => join(modules, "core-js/stable", file)), ...files], locales };
