@@ -70,8 +70,7 @@ function overSocket(socket, { scope, token, partBytes }, receive, onBytes) {
     parts = "";
     handled = handled.then(() => handle(text)).catch((error) => scope.abort(error));
   };
-  // A node that refuses the first of these refuses both.
-  const options = partBytes ? { "part-bytes": partBytes, encodings: ENCODINGS } : {};
+  const options = { "part-bytes": partBytes, encodings: ENCODINGS };
   return (members) =>
     socket.send(`{${members},${JSON.stringify({ request: ++request, token, ...options }).slice(1)}`);
 }

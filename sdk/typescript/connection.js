@@ -43,7 +43,7 @@ import { Tokens, changedClaim } from "./tokens.js";
  * @property {Scope} scope
  * @property {string | undefined} token
  * @property {string | undefined} socketUrl The request's address as a WebSocket, in a browser.
- * @property {number | undefined} partBytes The size of the parts in which a socket is to receive long messages.
+ * @property {number} partBytes The size of the parts in which a socket is to receive long messages.
  * @property {(body?: string, signal?: AbortSignal) => Promise<Response>} open Starts a stream.
  * @property {(noteDoubt: () => void) => Promise<Answer>} read Makes a call.
  * @property {(error: unknown) => Problem} failed Chooses the node and the token of the next attempt.
@@ -292,8 +292,6 @@ export class Connection {
   closed = this.#closing.signal;
   #addresses;
   #current = 0;
-  /** Nodes of release 0.4.0 refuse to send messages in parts. */
-  #hasParts = true;
   #fetch;
   #credentials;
   /** @type {Promise<string | undefined> | undefined} */
@@ -461,10 +459,9 @@ export class Connection {
       const bytes = await readBody(response, scope);
       return { status: response.status, index: response.headers.get("Statehouse-Index"), bytes };
     };
-    const partBytes = this.#hasParts ? PART_BYTES : undefined;
     return {
       scope,
-      partBytes,
+      partBytes: PART_BYTES,
       token,
       socketUrl: batches || this.#fetch || !isBrowser() ? undefined : address.replace("http", "ws") + path,
       open,
@@ -496,10 +493,6 @@ export class Connection {
           if (login && this.#token === login) this.#token = undefined;
           user.isRefused ||= this.tokens.hasFunction && token === user.token;
           problem.mayRetry = login !== undefined || user.isRefused || token !== user.token;
-        }
-        if (partBytes && !batches && problem.reason === "INVALID" && problem.message.includes("part-bytes")) {
-          this.#hasParts = false;
-          problem.mayRetry = true;
         }
         return problem;
       },

@@ -17,7 +17,6 @@ export { Decimal } from "./decimal.js";
 export { LeaseError } from "./dispatch.js";
 export { DuplicateError, IndexNotReadyError, Refusal, RowError } from "./errors.js";
 export { OutboxError } from "./messages.js";
-export { accessCheck } from "./observed.js";
 
 /** @import { AnyType, Fields, RecordOf, Type, VariantOf } from "./codec.js" */
 /** @import { Kind } from "./dispatch.js" */

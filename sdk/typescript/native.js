@@ -46,9 +46,9 @@ import { fromBinary, fromUtf8, textToBinary, toBinary } from "./json.js";
  * @property {<F>(operation: Operation, plan: Plan, prefix: string, general: F) => F} accelerate
  * @property {(binary: string) => Uint8Array} toArray
  * @property {(fields: Plan, indexPrefix: string, values: Plan, rowPrefix: string, tag: string) =>
- *   (entry: string) => any} [entryReader] The engine of 0.4.0 lacks it.
- * @property {NativeChanges} [changes] The engines up to 0.5.0 lack it, and `tables`.
- * @property {NativeTables} [tables]
+ *   (entry: string) => any} entryReader
+ * @property {NativeChanges} changes
+ * @property {NativeTables} tables
  * @property {Store} store
  * @property {Host["events"]} events
  */

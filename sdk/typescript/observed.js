@@ -1,7 +1,6 @@
 // Queries whose answers a node may reuse. They get a blank position, and ask for its parts by reserved keys.
 
 import { current, reading } from "./call.js";
-import { show } from "./json.js";
 import { binaryOf } from "./native.js";
 
 /** @import { Host } from "./call.js" */
@@ -45,22 +44,5 @@ export const ASKED_POSITION = {
 export function isBefore(timeMs) {
   const { host, time, isObserved } = reading("isBefore");
   if (!isObserved) return time < timeMs;
-  const answer = ask(host, `before:${timeMs}`);
-  // Nodes before 0.6.0 have no value for that key.
-  return answer === "" ? BigInt(ask(host, "time")) < timeMs : answer === "true";
-}
-
-/**
- * Returns a function that calls `decide`, and checks that its result is a boolean. It is a plain call, so a query
- * that reads its caller there runs for each user. To let users share a run, give the query an `access` function.
- * @template {unknown[]} A
- * @param {(...args: A) => boolean} decide
- * @returns {(...args: A) => boolean}
- */
-export function accessCheck(decide) {
-  return (...args) => {
-    const verdict = decide(...args);
-    if (typeof verdict === "boolean") return verdict;
-    throw new TypeError(`an access check returns true or false, not ${show(verdict)}`);
-  };
+  return ask(host, `before:${timeMs}`) === "true";
 }

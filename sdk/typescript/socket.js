@@ -10,7 +10,7 @@ const UNREAD_BYTES_MAX = 8 << 20;
 
 /**
  * Opens a socket that ends with the attempt. Without one, the caller uses HTTP: a browser hides why a socket
- * failed, and a proxy or an earlier release may not offer any.
+ * failed, and a proxy may not offer any.
  * @param {Exchange} exchange
  * @returns {Promise<WebSocket | undefined>}
  */

@@ -114,16 +114,15 @@ function decode(data, type) {
 async function* follow(connection, { path, type, silenceMs, timeoutMs, scope }) {
   let attempts = new Attempts(scope.signal, connection.tokens.user, timeoutMs);
   let isStarted = false;
-  /** The parameter that ties later streams to the machine of the first. Earlier releases name no machine. */
+  /** The parameter that ties later streams to the machine of the first. */
   let pin = "";
-  let isPinRefused = false;
   /** @type {Record<string, string>} */
   const headers = {};
   try {
     attempts.user = (await connection.askForToken(attempts)).user;
     for (;;) {
       const exchange = await connection.retry(attempts, () =>
-        connection.prepare(attempts, { method: "GET", path: isPinRefused ? path : path + pin, headers }),
+        connection.prepare(attempts, { method: "GET", path: path + pin, headers }),
       );
       abortWithNetwork(exchange.scope);
       const interrupt = () => exchange.scope.abort();
@@ -152,14 +151,7 @@ async function* follow(connection, { path, type, silenceMs, timeoutMs, scope }) 
       } catch (error) {
         scope.signal.throwIfAborted();
         attempts.checkUser();
-        // During an upgrade of the cluster, the next node may not know the parameter yet.
-        isPinRefused =
-          !isPinRefused &&
-          pin !== "" &&
-          error instanceof Problem &&
-          error.reason === "INVALID" &&
-          error.message.includes("_machine");
-        if (!isPinRefused) await connection.backOff(attempts, exchange.failed(error));
+        await connection.backOff(attempts, exchange.failed(error));
       } finally {
         attempts.user.ended.listeners.delete(interrupt);
         exchange.scope.abort();

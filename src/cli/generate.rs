@@ -119,8 +119,7 @@ impl GeneratedClient {
         machine: &str,
         directory: &Path,
     ) -> anyhow::Result<GeneratedClient> {
-        let mut files = BTreeMap::from_iter(sdk.client(interface, machine));
-        sdk.keep_compatible(&mut files, directory);
+        let files = BTreeMap::from_iter(sdk.client(interface, machine));
         let listed = read_list(directory)?;
         let is_current = outdated(directory, &files, &listed)?.is_empty()
             && files.iter().map(|(path, text)| (path.clone(), digest(text.as_bytes()))).eq(listed);

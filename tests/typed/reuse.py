@@ -59,7 +59,7 @@ def check_volatile(node: Node, source: str) -> None:
 
 
 def check_side_effects(node: Node) -> None:
-    """Plain access checks that write to a global, or change their argument in only some states."""
+    """One query writes to a global, and the other's answer depends on its caller's row."""
 
     def answers(function: str) -> set[bool]:
         return {json.loads(get(node, f"/v1/machines/m/{function}")[0]) for _ in range(4)}

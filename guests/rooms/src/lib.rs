@@ -118,18 +118,9 @@ pub mod rooms {
         Ok(page(view, room, limit))
     }
 
-    /// The same with a plain access check.
+    /// The same without an access function: the query checks its caller itself.
     #[query]
     fn checked(view: &View, room: u32, limit: u32) -> Result<Vec<String>, String> {
-        if !view.check_access(|| is_member(view, room)) {
-            return Err("members only".into());
-        }
-        Ok(page(view, room, limit))
-    }
-
-    /// The same without an access check.
-    #[query]
-    fn unshared(view: &View, room: u32, limit: u32) -> Result<Vec<String>, String> {
         if is_member(view, room) { Ok(page(view, room, limit)) } else { Err("members only".into()) }
     }
 
@@ -154,29 +145,26 @@ pub mod rooms {
     /// Whether the caller may read the rooms 0 and 1.
     #[query]
     fn memberships(view: &View) -> Vec<bool> {
-        (0..2).map(|room| view.check_access(|| is_member(view, room))).collect()
+        (0..2).map(|room| is_member(view, room)).collect()
     }
 
-    /// Whether room 9 has an anonymous member, which an access check notes in the given place.
+    /// Whether room 9 has an anonymous member, which the query notes in the given place.
     #[query]
     fn flagged(view: &View, place: &str) -> bool {
         static FLAG: AtomicBool = AtomicBool::new(false);
         let (local, boxed, text) =
             (Cell::new(false), Box::new(Cell::new(false)), RefCell::new(String::new()));
-        let is_allowed = view.check_access(|| {
-            match place {
-                _ if !is_member(view, 9) => {}
-                "nowhere" => drop(std::hint::black_box(vec![String::from("member"); 20_000])),
-                "large" => drop(text.replace("x".repeat(100_000))),
-                "static" => FLAG.store(true, Ordering::Relaxed),
-                "local" => local.set(true),
-                "box" => boxed.set(true),
-                _ => text.borrow_mut().push('x'),
-            }
-            true
-        });
-        is_allowed
-            && (FLAG.load(Ordering::Relaxed) || local.get() || boxed.get() || !text.borrow().is_empty())
+        match place {
+            _ if !is_member(view, 9) => {}
+            "nowhere" => drop(std::hint::black_box(vec![String::from("member"); 20_000])),
+            "large" => drop(text.replace("x".repeat(100_000))),
+            "static" => FLAG.store(true, Ordering::Relaxed),
+            "local" => local.set(true),
+            "box" => boxed.set(true),
+            _ => text.borrow_mut().push('x'),
+        }
+
+        FLAG.load(Ordering::Relaxed) || local.get() || boxed.get() || !text.borrow().is_empty()
     }
 
     /// The latest message of room 0, through a global.

@@ -256,10 +256,6 @@ func (f *feed) attempt(limited *grace) *Error {
 	var first message
 	failed := f.client.atNode(f.ctx, request, func(address, token string) (failed *Error) {
 		opened, first, failed = f.client.openStream(f.ctx, f.ctx, route{address, token}, request)
-		// During a rolling upgrade, another node may have them.
-		if failed != nil && failed.Reason == ReasonNotFound && strings.HasPrefix(failed.Detail, "there is no path") {
-			failed.Detail, failed.retry = address+" has no live queries: upgrade it", true
-		}
 		return failed
 	})
 	f.lock.Lock()

@@ -116,10 +116,7 @@ func TestAWatchDoesNotResumeAtAnotherMachineOfItsName(t *testing.T) {
 			w.Header().Set("Statehouse-Machine", "a&7")
 			stream("1.0", "", drop)(w, r)
 		}},
-		// This node is of release 0.3.0.
-		step{"1 GET -/events?_machine=a%267 1.0", problem("INVALID", "no", false)},
-		step{"1 GET -/events 1.0", stream("1.0", "", drop)},
-		step{"0 GET -/events?_machine=a%267 1.0", notFound},
+		step{"1 GET -/events?_machine=a%267 1.0", notFound},
 	)
 	watcher, err := client.Watch[failure](t.Context(), c, client.WatchOptions{})
 	if err == nil {

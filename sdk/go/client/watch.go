@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"iter"
-	"maps"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -116,13 +115,6 @@ func (w *Watcher[E]) connect(opening context.Context) *Error {
 	c := w.client
 	return c.atNode(opening, request, func(address, token string) *Error {
 		s, ready, failed := c.openStream(w.ctx, opening, route{address, token}, request)
-		if failed != nil && failed.Reason == ReasonInvalid && w.parameters.Has("_machine") {
-			// During a rolling upgrade, a node of release 0.3.0 refuses this parameter.
-			parameters := maps.Clone(w.parameters)
-			parameters.Del("_machine")
-			request.path = withParameters(c.path("-/events"), parameters)
-			s, ready, failed = c.openStream(w.ctx, opening, route{address, token}, request)
-		}
 		if failed != nil {
 			return failed
 		} else if ready.kind != "ready" || ready.id == "" {

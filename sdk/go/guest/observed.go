@@ -47,9 +47,3 @@ func ceilingMs(t time.Time) uint64 {
 	}
 	return uint64(t.Add(time.Millisecond - 1).UnixMilli())
 }
-
-// AccessCheck returns a function that calls decide. That is a plain call, so a query that reads its caller there runs for
-// each user. To let users share a run, declare an access function with [SharedQuery].
-func AccessCheck[S any](decide func(view *View, subject S) bool) func(reader Reader, subject S) bool {
-	return func(reader Reader, subject S) bool { return decide(reader.view(), subject) }
-}

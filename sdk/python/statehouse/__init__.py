@@ -9,7 +9,6 @@ from .context import Context, SharedContext, TooManyLeasesError, UnknownLeaseErr
 from .copies import LostChangeError
 from .index import Index
 from .machine import command, on_create, on_lease_end, on_upgrade, query, task
-from .observed import access_check
 from .outbox import (
     BadNameError,
     Call,
@@ -92,7 +91,6 @@ __all__ = [
     "UnknownCase",
     "UnknownLeaseError",
     "Variant",
-    "access_check",
     "call",
     "command",
     "formerly",

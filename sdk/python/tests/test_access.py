@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from conftest import Load
 
-from statehouse import DeclarationError, access_check, context
+from statehouse import DeclarationError, context
 from statehouse.observed import ObservedContext
 from statehouse.testing import CrashError, Host, RefusedError
 
@@ -156,8 +156,6 @@ def test_is_before_compares_the_clock() -> None:
     [
         ({b"\0?before:6": b"true", b"\0?time": b"9"}, True),
         ({b"\0?before:6": b"false", b"\0?time": b"1"}, False),
-        ({b"\0?time": b"5"}, True),
-        ({b"\0?time": b"6"}, False),
     ],
 )
 def test_an_observed_query_asks_the_node(
@@ -165,10 +163,3 @@ def test_an_observed_query_asks_the_node(
 ) -> None:
     monkeypatch.setattr(context, "current", SimpleNamespace(get=values.get))
     assert ObservedContext(None).is_before(6) is expected
-
-
-def test_access_check_is_a_plain_call_that_returns_a_bool() -> None:
-    check = access_check(lambda value: value)
-    assert (check(True), check(False)) == (True, False)
-    with pytest.raises(TypeError, match="True or False"):
-        check("staff")

@@ -564,15 +564,8 @@ def test_a_forked_process_leaves_the_stream_to_its_parent(cluster: Cluster, coun
         assert next(watch).event == Added(2)
 
 
-def test_a_watch_resumes_at_an_older_node(cluster: Cluster, counter: Counter) -> None:
-    cluster.faults["events"] = [stream(ready(2), machine="7"), fail("INVALID"), stream(ready(2), event(2))]
-    assert next(counter.watch(key="k")).event == Added(2)
-    assert [path.partition("?")[2] for path, _ in cluster.requests] == ["key=k", "key=k&_machine=7", "key=k"]
-
-
 class Doors(TypedClient[object]):
     _default_machine = "doors"
-    _refuses_ambiguous_calls = True
 
     def hold(self, timeout_: U32 | None = None, *, timeout: float | None = None) -> int:
         return self._command(Doors.hold, [timeout_], None, None, timeout)
@@ -595,16 +588,6 @@ def test_a_call_that_may_mean_the_client_or_the_machine_is_refused(cluster: Clus
         assert cluster.requests == []
         assert [doors.hold(600, timeout=60), doors.hold(timeout_=None, timeout=60), doors.close_()] == [0] * 3
         assert doors.query(b"bytes") == b'"0"'
-    assert cluster.leases == set()
-
-
-def test_a_regenerated_client_warns_of_such_a_call(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(Doors, "_refuses_ambiguous_calls")
-    doors = Doors(cluster.urls)
-    with pytest.warns(RuntimeWarning, match="`timeout_`"):
-        assert doors.hold(timeout=600) == 0
-    with pytest.warns(RuntimeWarning, match="close_"):
-        doors.close()
     assert cluster.leases == set()
 
 

@@ -79,7 +79,7 @@ def test_a_subscription_resumes_until_a_lasting_problem(
         stream = next(streams)
         stream.answer(index, 200, index)
         assert (next(answers), stream.hashes["1"]) == (index, f"h{index - 1}" if index else None)
-        cluster.faults["live"][:0] = [mock.page(404), fail("NOT_FOUND", detail="there is no path")]
+        cluster.faults["live"][:0] = [mock.page(404)]
         stream.write(end)
     with pytest.raises(CallError, match="NOT_FOUND"):
         next(answers)
@@ -191,7 +191,7 @@ def test_a_patch_changes_the_last_answer_and_one_that_does_not_fit_causes_a_whol
         send(patch, hash="b", base="a")
         assert next(answers) == 129
         send(bad, hash="c", base=base)
-    # An older node's answer does not have the exact bytes.
+    # An answer that is not encoded does not have the exact bytes.
     stream = next(streams)
     stream.answer(1, 200, "1234")
     send(patch, hash="b", base="h1")

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { Machine } from "../dispatch.js";
-import { accessCheck, command, connect, onInit, query, t, table, task } from "../guest.js";
+import { command, connect, onInit, query, t, table, task } from "../guest.js";
 import { toUtf8 } from "../json.js";
 import { TestHost } from "../testing.js";
 
@@ -141,12 +141,4 @@ test("isBefore compares the clock, and asks the node in an observed query", () =
   };
   assert.equal(observed({ "\0?before:6": "true", "\0?time": "9" }), "true");
   assert.equal(observed({ "\0?before:6": "false", "\0?time": "1" }), "false");
-  assert.deepEqual([observed({ "\0?time": "5" }), observed({ "\0?time": "6" })], ["true", "false"]);
-});
-
-test("accessCheck is a plain call that returns a boolean", () => {
-  assert.deepEqual([1, 0].map(accessCheck((number) => number === 1)), [true, false]);
-  // @ts-expect-error
-  const waiting = accessCheck(async () => false);
-  assert.throws(waiting, /true or false/);
 });

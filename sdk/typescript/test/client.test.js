@@ -434,23 +434,18 @@ describe("responses that are not a node's", { timeout: 60_000 }, () => {
   });
 });
 
-test("a watch resumes only on its own machine, also past a node of an earlier release", async (context) => {
+test("a watch resumes only on its own machine", async (context) => {
   const stream = (headers, body) => (response) =>
     response.writeHead(200, { "Content-Type": "text/event-stream", ...headers }).end(READY + body);
-  const answers = [
-    stream({ "Statehouse-Machine": "a+1" }, event(1)),
-    problem("INVALID", { detail: "unknown parameter `_machine`" }),
-    stream({}, event(2)),
-    problem("NOT_FOUND"),
-  ];
+  const machine = { "Statehouse-Machine": "a+1" };
+  const answers = [stream(machine, event(1)), stream(machine, event(2)), problem("NOT_FOUND")];
   const { client, requests } = await cluster(context, () => answers.shift());
   const events = await client.watch();
   for (const revision of [1n, 2n]) assert.equal((await events.next()).value.revision, revision);
   await assert.rejects(events.next(), { reason: "NOT_FOUND" });
-  const paths = ["-/events", "-/events?_machine=a%2B1"];
   assert.deepEqual(
     requests.map(({ path }) => path),
-    [...paths, ...paths],
+    ["-/events", "-/events?_machine=a%2B1", "-/events?_machine=a%2B1"],
   );
 });
 

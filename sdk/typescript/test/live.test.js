@@ -436,7 +436,7 @@ it("a live answer may arrive for longer than any time limit", async (context) =>
   assert.equal(query.state.value, 7n);
 });
 
-it("a page takes answers in parts unless a node refuses that, and notices a new network", async (context) => {
+it("a page takes answers in parts, and notices a new network", async (context) => {
   const pass = mockTime(context);
   const page = new EventEmitter();
   const requests = on(page, "request");
@@ -468,9 +468,7 @@ it("a page takes answers in parts unless a node refuses that, and notices a new 
   assert.equal(query.state.value, 7n);
 
   page.emit("online");
-  const [, refuse] = await next();
-  refuse(JSON.stringify({ problem: problem("INVALID", 400, { detail: 'unknown field "part-bytes"' }) }));
-  assert.equal((await next())[0]["part-bytes"], undefined);
+  assert.equal((await next())[0]["part-bytes"], 16_384);
 });
 
 const member = (org, more) =>
@@ -580,7 +578,7 @@ it("a patch changes the last answer, and one that does not fit causes a whole an
     send(patch, { hash: "b", base: "a" });
     send(bad, { hash: "c", base });
   }
-  // An older node's answer does not have the exact bytes.
+  // An answer that is not encoded does not have the exact bytes.
   stream = await next();
   await stream.push(1, "5678");
   send(patch, { hash: "b", base: '"5678"' });

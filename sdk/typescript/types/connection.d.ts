@@ -131,7 +131,7 @@ export type Exchange = {
     /** The request's address as a WebSocket, in a browser. */
     socketUrl: string | undefined;
     /** The size of the parts in which a socket is to receive long messages. */
-    partBytes: number | undefined;
+    partBytes: number;
     /** Starts a stream. */
     open: (body?: string, signal?: AbortSignal) => Promise<Response>;
     /** Makes a call. */

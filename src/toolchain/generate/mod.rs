@@ -8,8 +8,7 @@ mod python;
 mod rust;
 mod typescript;
 
-use std::collections::{BTreeMap, HashSet};
-use std::path::Path;
+use std::collections::HashSet;
 
 use clap::ValueEnum;
 
@@ -68,13 +67,6 @@ impl Sdk {
             Sdk::Go => go::client(interface, name),
             Sdk::Js | Sdk::Ts => typescript::client(interface, name),
             Sdk::Python => python::client(interface, name),
-        }
-    }
-
-    /// Adapts the files of a client, so that programs for the one that is now in `directory` keep working.
-    pub fn keep_compatible(self, files: &mut BTreeMap<String, String>, directory: &Path) {
-        if self == Sdk::Python {
-            python::keep_compatible(files, directory);
         }
     }
 }

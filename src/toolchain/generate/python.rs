@@ -5,7 +5,6 @@
 //! are valid and lead back to WIT's.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
 use heck::ToUpperCamelCase;
 
@@ -61,8 +60,6 @@ const RESERVED: &str = "and as assert async await break class continue def del e
 const CLIENT_MEMBERS: &str = "apply close last_index last_revision lease machine query watch";
 /// The parameters that every command or query has.
 const CALL_OPTIONS: &str = "consistency idempotency_key min_index timeout";
-/// Makes a call fail that could mean such a member or option, or the machine's function or parameter.
-const REFUSES_AMBIGUOUS_CALLS: &str = "    _refuses_ambiguous_calls = True\n";
 /// The start of the line with which the library names the only field of a case, for which WIT has no name.
 const VALUE_NAME: &str = "The value is `";
 /// The members that the class of a case has in any event.
@@ -79,7 +76,7 @@ const IMPORTS: [(&str, &str); 4] = [
 ];
 /// The imports that a client's users need too.
 const EXPORTS: [&str; 6] = ["CallError", "DuplicateError", "Err", "IndexNotReadyError", "Ok", "UnknownCase"];
-/// The imports that give way to a machine's own classes, which may have had these names since release 0.3.0.
+/// The imports that give way to a machine's own classes with these names.
 const YIELDING_IMPORTS: &str = "DuplicateError IndexNotReadyError";
 
 /// Returns the files of a package that calls the machine `name`.
@@ -87,15 +84,6 @@ pub(super) fn client(interface: &Interface, name: &str) -> Vec<(String, String)>
     let library = CLIENT_FILES.iter().map(|(path, text)| (path.to_string(), text.to_string()));
     let package = ("__init__.py".to_string(), Generator::new(interface, name).package());
     [package].into_iter().chain(library).collect()
-}
-
-/// Lets a client only warn of ambiguous calls if it replaces one in `directory` that accepted them.
-pub(super) fn keep_compatible(files: &mut BTreeMap<String, String>, directory: &Path) {
-    let former = std::fs::read_to_string(directory.join("__init__.py"));
-    if former.is_ok_and(|text| !text.contains(REFUSES_AMBIGUOUS_CALLS.trim())) {
-        let package = files.entry("__init__.py".to_string());
-        package.and_modify(|text| *text = text.replace(REFUSES_AMBIGUOUS_CALLS, ""));
-    }
 }
 
 fn has_word(words: &str, word: &str) -> bool {
@@ -374,7 +362,6 @@ impl<'a> Generator<'a> {
         if let Some(event) = &event {
             body += &format!("    _event_type = {event}\n");
         }
-        body += if is_async { "" } else { REFUSES_AMBIGUOUS_CALLS };
         let is_taken = interface.functions().any(|(_, function)| function.name == "live");
         body += &format!(
             "\n    @{}\n    def {}(self) -> {live}:\n        return {live}(self)\n",
@@ -539,7 +526,7 @@ mod tests {
 
     #[test]
     fn projects_and_clients_have_every_module_of_the_library() {
-        let library = Path::new(env!("CARGO_MANIFEST_DIR")).join("embedded/sdk-python");
+        let library = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("embedded/sdk-python");
         for folder in ["statehouse", "statehouse/client", "statehouse/fast"] {
             for entry in std::fs::read_dir(library.join(folder)).unwrap() {
                 let path = format!("{folder}/{}", entry.unwrap().file_name().to_string_lossy());
@@ -561,22 +548,6 @@ mod tests {
             "def close_(\n        self,\n        class_: None_,\n        timeout_: U8 | None = None,",
         ] {
             assert!(text.contains(expected), "{expected} is not in {text}");
-        }
-    }
-
-    #[test]
-    fn a_client_refuses_ambiguous_calls_unless_it_replaces_one_that_did_not() {
-        let strict = generated("package a:b; interface commands { close: func(); }", "doors");
-        let lenient = strict.replace(REFUSES_AMBIGUOUS_CALLS, "");
-        assert_ne!(strict, lenient);
-        for (former, expected) in [(None, &strict), (Some(&strict), &strict), (Some(&lenient), &lenient)] {
-            let directory = tempfile::tempdir().unwrap();
-            if let Some(text) = former {
-                std::fs::write(directory.path().join("__init__.py"), text.replace('\n', "\r\n")).unwrap();
-            }
-            let mut files = BTreeMap::from([("__init__.py".to_string(), strict.clone())]);
-            keep_compatible(&mut files, directory.path());
-            assert_eq!(&files["__init__.py"], expected);
         }
     }
 

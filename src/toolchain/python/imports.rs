@@ -205,7 +205,6 @@ mod tests {
             assert_eq!(used_with(&project, source), ["access", "identity"], "{source}");
         }
         for source in [
-            "@access_check",
             "@query(refuses=True)\ndef grants(access=1): return Grant(access=access)",
             "rows = search.query(access='public')",
             "# @query(access=role_of)",

@@ -6,7 +6,6 @@ leaves the underscore out would otherwise reach the client's own member or optio
 
 import functools
 import inspect
-import warnings
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
@@ -28,13 +27,6 @@ def guard(cls: type, base: type) -> None:
             setattr(cls, name[:-1], _guard_member(own, method))
 
 
-def _report(client: Any, message: str) -> None:
-    if client._refuses_ambiguous_calls:
-        raise TypeError(message)
-    remedy = "to make this an error, delete the client's folder and generate it again"
-    warnings.warn(f"{message}; {remedy}", RuntimeWarning, stacklevel=3)
-
-
 def _guard_options(method: Method, options: Sequence[str]) -> Method:
     signature = inspect.signature(method)
 
@@ -45,10 +37,9 @@ def _guard_options(method: Method, options: Sequence[str]) -> Method:
                 option in kwargs
                 and f"{option}_" not in signature.bind_partial(self, *args, **kwargs).arguments
             ):
-                _report(
-                    self,
+                raise TypeError(
                     f"`{option}` is an option of the client, and the argument of {method.__name__} is "
-                    f"`{option}_`: pass that instead, or both",
+                    f"`{option}_`: pass that instead, or both"
                 )
         return method(self, *args, **kwargs)
 
@@ -59,10 +50,9 @@ def _guard_member(own: Method, method: Method) -> Method:
     @functools.wraps(own)
     def call(self: object, /, *args: Any, **kwargs: Any) -> Any:
         if _accepts(method, args, kwargs):
-            _report(
-                self,
+            raise TypeError(
                 f"`{own.__name__}` is also a function of the machine: call `client.{method.__name__}(...)` "
-                f"for that, or `{own.__qualname__}(client, ...)` for the client's own method",
+                f"for that, or `{own.__qualname__}(client, ...)` for the client's own method"
             )
         return own(self, *args, **kwargs)
 

@@ -25,7 +25,6 @@ class AsyncTypedClient(BaseClient[E]):
     """
 
     _runtime_type = Tasks
-    _refuses_ambiguous_calls = True
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)

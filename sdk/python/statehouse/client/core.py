@@ -68,8 +68,6 @@ class BaseClient(Generic[E]):
     _runtime_type: ClassVar[Callable[[], Runtime]]
     _default_machine: ClassVar[str | None] = None
     _event_type: ClassVar[type | None] = None
-    _refuses_ambiguous_calls: ClassVar[bool] = False
-    """Otherwise they cause a warning: programs for earlier releases may mean the client."""
 
     def __init__(
         self,

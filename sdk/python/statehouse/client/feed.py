@@ -237,13 +237,7 @@ class Feed:
 
     async def _open(self, request: Request, node: Node, token: str | None, deadline: float) -> None:
         exchange = await node.send(request, token, deadline)
-        try:
-            stream, number = EventStream(await exchange.checked()), self._requested
-        except CallError as error:
-            # During a rolling upgrade, another node may have them.
-            if error.reason == "NOT_FOUND" and error.detail.startswith("there is no path"):
-                error.detail, error.retry = f"{node.url} has no live queries: upgrade it", True
-            raise
+        stream, number = EventStream(await exchange.checked()), self._requested
         with contextlib.ExitStack() as unless_started:
             unless_started.callback(exchange.close)
             index, answers = await _message(stream)

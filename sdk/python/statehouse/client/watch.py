@@ -125,31 +125,26 @@ class Watcher(Generic[E]):
             raise
 
     async def _open(self, node: Node, token: str | None, deadline: float) -> EventStream:
-        async def get(path: str) -> EventStream:
-            exchange = await node.send(Request("GET", path, headers=headers), token, deadline)
-            stream = EventStream(await exchange.checked())
-            try:
-                # The stream can be resumed only from its first position on.
-                while (await self._receive(stream, until(deadline)))[0] != b"ready":
-                    pass
-            except BaseException:
-                exchange.close()
-                raise
-            self._machine = self._machine or exchange.head.headers.get("Statehouse-Machine")
-            return stream
-
         headers = {"Accept": b"text/event-stream"}
         if self._position is not None:
             headers["Last-Event-ID"] = self._position
+        path = self._path
         if self._machine is not None:
-            separator = "&" if "?" in self._path else "?"
-            try:
-                return await get(f"{self._path}{separator}_machine={quote(self._machine, safe='')}")
-            except CallError as error:
-                # During a rolling upgrade, a node of release 0.3.0 does not know the parameter.
-                if error.reason != "INVALID":
-                    raise
-        return await get(self._path)
+            separator = "&" if "?" in path else "?"
+            path += f"{separator}_machine={quote(self._machine, safe='')}"
+
+        exchange = await node.send(Request("GET", path, headers=headers), token, deadline)
+        stream = EventStream(await exchange.checked())
+        try:
+            # The stream can be resumed only from its first position on.
+            while (await self._receive(stream, until(deadline)))[0] != b"ready":
+                pass
+        except BaseException:
+            exchange.close()
+            raise
+
+        self._machine = self._machine or exchange.head.headers.get("Statehouse-Machine")
+        return stream
 
     async def _receive(self, stream: EventStream, silence: float) -> tuple[bytes, bytes]:
         """Reads a block of the stream. Returns its type, and its data if it is an event of the machine."""

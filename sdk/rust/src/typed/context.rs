@@ -150,15 +150,15 @@ impl<'a> View<'a> {
 
     /// The user that made the call. `None` if the cluster has no users, for an anonymous caller, when a
     /// lease ends, and for a timer or a reply.
+    ///
+    /// A query that reads its user runs once for each user. To let users share a run, read the user in an
+    /// access function instead:
+    ///
+    /// ```text
+    /// #[query(access = |view| view.user().is_some())]
+    /// ```
     pub fn user(&self) -> Option<String> {
         self.place.user()
-    }
-
-    /// Calls `decide`, and returns its result. It is a plain call, so a query that reads its caller there
-    /// runs for each user. To let users share a run, declare an access function: `#[query(access = ..)]`.
-    #[must_use]
-    pub fn check_access(&self, decide: impl Fn() -> bool) -> bool {
-        decide()
     }
 }
 

@@ -1,4 +1,4 @@
-import { accessCheck, command, type QueryContext, query, t, table, task } from "./statehouse/guest.js";
+import { command, type QueryContext, query, t, table, task } from "./statehouse/guest.js";
 
 const Failure = t.variant("failure", { unverified: t.string, foreign: t.string });
 const Lot = t.record("lot", { code: t.string, seller: t.string, price: t.u32 });
@@ -52,9 +52,8 @@ export const charge = command({ args: { code: t.string } }, ({ code }, context) 
   );
 });
 
-const isSeller = accessCheck((code: string, { user }: QueryContext) =>
-  [...lots.values()].some((lot) => lot.code === code && lot.seller === user),
-);
+const isSeller = (code: string, { user }: QueryContext) =>
+  [...lots.values()].some((lot) => lot.code === code && lot.seller === user);
 
 export const price = query(
   { args: { code: t.string }, returns: t.u32, throws: Failure },

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from statehouse import U64, Context, Refusal, SharedContext, Table, access_check, command, query
+from statehouse import U64, Context, Refusal, SharedContext, Table, command, query
 
 notes = Table("notes", key=str, value=str)
 members = Table("members", key=str, value=str)
@@ -65,17 +65,10 @@ def echo(text: str) -> list[str]:
     return note(text)
 
 
-@access_check
-def is_member(ctx: Context) -> bool:
-    user = ctx.user or ""
-    note(user, members.get(user) or "")
-    return user in members
-
-
 @query
 def checked(ctx: Context) -> list[str]:
-    is_member(ctx)
-    return seen
+    user = ctx.user or ""
+    return note(user, members.get(user) or "")
 
 
 def role_of(ctx: Context, text: str) -> str | None:

@@ -4,7 +4,7 @@ import random
 import time
 from dataclasses import dataclass
 
-from statehouse import U32, Context, Refusal, SharedContext, Table, access_check, command, query
+from statehouse import U32, Context, Refusal, SharedContext, Table, command, query
 
 messages = Table("messages", key=tuple[U32, U32], value=str)
 members = Table("members", key=tuple[U32, str], value=bool)
@@ -15,7 +15,6 @@ class MembersOnly(Refusal):
     pass
 
 
-@access_check
 def is_member(ctx: Context, room: int) -> bool:
     return (room, ctx.user or "") in members
 
@@ -60,28 +59,15 @@ def unshared(ctx: Context, room: U32, limit: U32) -> list[str]:
 checks: list[bool] = []
 
 
-@access_check
-def counted() -> bool:
-    checks.append(True)
-    return True
-
-
-@access_check
-def narrowed(ctx: Context, rooms: list[int]) -> bool:
-    if (9, ctx.user or "") in members:
-        rooms.append(9)
-    return True
-
-
 @query
 def impure() -> bool:
-    return counted() and bool(checks)
+    checks.append(True)
+    return bool(checks)
 
 
 @query
 def filtered(ctx: Context) -> bool:
-    rooms: list[int] = []
-    return narrowed(ctx, rooms) and bool(rooms)
+    return is_member(ctx, 9)
 
 
 @query

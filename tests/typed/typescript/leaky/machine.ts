@@ -1,6 +1,6 @@
 // Writes its caller, arguments and rows into a global at every chance. `separation.py` calls it.
 
-import { accessCheck, command, type QueryContext, query, t, table } from "./statehouse/guest.js";
+import { command, query, t, table } from "./statehouse/guest.js";
 
 const Failure = t.enum("failure", ["no"]);
 const notes = table("notes", t.string, t.string);
@@ -47,15 +47,7 @@ export const mine = query({ returns }, (_, { user = "" }) => note(user, notes.ge
 
 export const echo = query({ args, returns }, ({ text }) => note(text));
 
-const isMember = accessCheck(({ user = "" }: QueryContext) => {
-  note(user, members.get(user) ?? "");
-  return members.has(user);
-});
-
-export const checked = query({ returns }, (_, context) => {
-  isMember(context);
-  return seen;
-});
+export const checked = query({ returns }, (_, { user = "" }) => note(user, members.get(user) ?? ""));
 
 export const board = query(
   {

@@ -1,4 +1,4 @@
-import { accessCheck, command, type QueryContext, query, t, table } from "./statehouse/guest.js";
+import { command, type QueryContext, query, t, table } from "./statehouse/guest.js";
 
 const Failure = t.enum("failure", ["membersOnly"]);
 const messages = table("messages", t.tuple(t.u32, t.u32), t.string);
@@ -6,7 +6,7 @@ const members = table("members", t.tuple(t.u32, t.string), t.bool);
 const membership = { args: { room: t.u32, user: t.string } };
 const page = { args: { room: t.u32, limit: t.u32 }, returns: t.list(t.string), throws: Failure };
 
-const isMember = accessCheck((room: number, { user }: QueryContext) => members.has([room, user ?? ""]));
+const isMember = (room: number, { user }: QueryContext) => members.has([room, user ?? ""]);
 
 export const post = command(
   { args: { room: t.u32, number: t.u32, text: t.string } },
@@ -38,17 +38,9 @@ export const unshared = query(page, (args, context) => {
 });
 
 let checks = 0;
-const counted = accessCheck(() => ++checks > 0);
-export const impure = query({ returns: t.bool }, () => counted() && checks > 0);
+export const impure = query({ returns: t.bool }, () => ++checks > 0);
 
-const narrowed = accessCheck((filter: { room?: number }, { user }: QueryContext) => {
-  if (members.has([9, user ?? ""])) filter.room = 9;
-  return true;
-});
-export const filtered = query({ returns: t.bool }, (_, context) => {
-  const filter = {};
-  return narrowed(filter, context) && "room" in filter;
-});
+export const filtered = query({ returns: t.bool }, (_, context) => isMember(9, context));
 
 export const volatile = query({ args: { source: t.string }, returns: t.f64 }, ({ source }, context) => {
   if (source === "time") return context.time;

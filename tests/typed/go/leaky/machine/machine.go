@@ -20,13 +20,6 @@ var (
 	ends    = guest.NewTable[string, uint64]("ends")
 
 	seen []string
-
-	noteMember = guest.AccessCheck(func(view *guest.View, _ wit.None) bool {
-		user, _ := view.User()
-		role, _ := members.Get(view, user)
-		note(user, role)
-		return true
-	})
 )
 
 // note appends to the global, and returns all of it.
@@ -62,8 +55,9 @@ func init() {
 	}, "")
 	guest.Query("echo(text)", func(_ *guest.View, text string) []string { return note(text) }, "")
 	guest.Query("checked()", func(view *guest.View) []string {
-		noteMember(view, wit.None{})
-		return note()
+		user, _ := view.User()
+		role, _ := members.Get(view, user)
+		return note(user, role)
 	}, "")
 	guest.SharedQuery("board(text)", roleOf, board, "")
 	guest.SharedQuery("nosy()", func(*guest.View) bool { return true }, func(view *guest.SharedView, _ bool) string {

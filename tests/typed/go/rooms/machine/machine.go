@@ -20,24 +20,13 @@ var (
 	messages = guest.NewTable[uint64, string]("messages")
 	// members has the room of each user.
 	members = guest.NewTable[string, uint32]("members")
-
-	isMember = guest.AccessCheck(func(view *guest.View, room uint32) bool {
-		user, _ := view.User()
-		joined, ok := members.Get(view, user)
-		return ok && joined == room
-	})
-
-	// The queries depend on the writes of these two checks.
-	replaced = guest.AccessCheck(func(_ *guest.View, text string) bool {
-		errors.ErrUnsupported = errors.New(text)
-		return true
-	})
-	narrowed = guest.AccessCheck(func(view *guest.View, room *uint32) bool {
-		user, _ := view.User()
-		*room, _ = members.Get(view, user)
-		return true
-	})
 )
+
+func isMember(view *guest.View, room uint32) bool {
+	user, _ := view.User()
+	joined, ok := members.Get(view, user)
+	return ok && joined == room
+}
 
 func init() {
 	guest.Command("post(room, number, text)", func(ctx *guest.Context, room, number uint32, text string) {
@@ -52,13 +41,11 @@ func init() {
 		}
 		return private(view.Shared(), true, room, limit)
 	}, "")
-	guest.Query("impure()", func(view *guest.View) bool {
-		return replaced(view, "x") && errors.ErrUnsupported.Error() == "x"
+	guest.Query("impure()", func(*guest.View) bool {
+		errors.ErrUnsupported = errors.New("x")
+		return errors.ErrUnsupported.Error() == "x"
 	}, "")
-	guest.Query("filtered()", func(view *guest.View) bool {
-		var room uint32
-		return narrowed(view, &room) && room == 9
-	}, "")
+	guest.Query("filtered()", func(view *guest.View) bool { return isMember(view, 9) }, "")
 	guest.Query("volatile(source)", volatile, "")
 }
 

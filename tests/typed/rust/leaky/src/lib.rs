@@ -84,12 +84,8 @@ mod leaky {
 
     #[query]
     fn checked(view: &View) -> Vec<String> {
-        _ = view.check_access(|| {
-            let user = user(view);
-            note(&[&user, &MEMBERS.get(view, &user).unwrap_or_default()]);
-            true
-        });
-        note(&[])
+        let user = user(view);
+        note(&[&user, &MEMBERS.get(view, &user).unwrap_or_default()])
     }
 
     #[query(access = role)]
