@@ -14,17 +14,8 @@ use super::Usage;
 /// The crates `statehouse-internal-*`.
 const CRATES: [&str; 7] = ["client", "consensus", "core", "disk", "runtime", "server", "toolchain"];
 
-/// Names in filters, and the modules that they also select.
-const ALIASES: [(&str, &str); 6] = [
-    // Raft itself is pure: the loop that drives it logs its events.
-    ("raft", "node::replica::raft_loop"),
-    // The modules of release 0.3.0 that log and have moved.
-    ("cli::module::compiler", "compiler"),
-    ("node::cluster::rollback_guard", "node::cluster::stale_directory"),
-    ("node::delivery", "node::outbox::delivery"),
-    ("node::router::rehearsal", "node::router::handover_check"),
-    ("node::safeguards", "node::upgrades::safeguards"),
-];
+/// The module that `raft` also selects. Raft itself is pure, so the loop that drives it logs its events.
+const RAFT_LOOP: &str = "node::replica::raft_loop";
 
 /// Parses a filter. Modules that it says nothing about have the level `default`.
 pub fn parse(text: &str, default: &str) -> Result<EnvFilter, Usage> {
@@ -43,8 +34,7 @@ pub fn parse(text: &str, default: &str) -> Result<EnvFilter, Usage> {
 fn for_all_crates(directive: &str) -> Vec<String> {
     let mut directives = vec![directive.to_owned()];
     let Some(path) = directive.strip_prefix("statehouse::") else { return directives };
-    let alias =
-        ALIASES.iter().find_map(|(name, module)| Some(format!("{module}{}", path.strip_prefix(name)?)));
+    let alias = path.strip_prefix("raft").map(|rest| format!("{RAFT_LOOP}{rest}"));
     for path in alias.as_deref().into_iter().chain([path]) {
         directives.extend(CRATES.map(|name| format!("statehouse_internal_{name}::{path}")));
     }

@@ -59,7 +59,7 @@ pub fn run(
     let directory =
         directory.canonicalize().with_context(|| format!("cannot enter {}", directory.display()))?;
     let supplied = project_interface::supplied(&directory, project)?;
-    let mut supplied_tables = project_tables::supplied(&directory, project)?;
+    let mut supplied_tables = project_tables::supplied(&directory)?;
     let origin = |import: Import| origin::describe(import, &directory, project.language);
     let bytes = match tools::run(&directory, project, quick)? {
         Built::Component(file) => read(&file)?,
@@ -74,7 +74,7 @@ pub fn run(
     };
     let mut inspected = check(&bytes, project, origin)?;
     // The component then changes, so optimised code of this one would be of no use.
-    let saves_memory = !quick && !draft && go::preinit::is_possible(&directory, project);
+    let saves_memory = !quick && !draft && go::preinit::is_possible(project);
     let draft = draft || saves_memory;
     let (interface, description) = if project.typed {
         let mut host = project_interface::start(&inspected, &compiler::cached()?.with_draft(draft))?;

@@ -6,10 +6,9 @@ use anyhow::{Context, anyhow, bail};
 
 use crate::interface::BAD_CALL_CODE;
 use crate::machine::guest::Ending;
-use crate::project::Project;
 use crate::project_interface;
 use crate::tables::{Description, TABLES_QUERY};
-use crate::terminal::{Usage, output, text};
+use crate::terminal::{Usage, text};
 use crate::trial::Host;
 
 /// The file with a project's description, if that is written by hand.
@@ -21,28 +20,12 @@ pub fn read_description(path: &Path) -> anyhow::Result<Description> {
 }
 
 /// Reads the description that a project supplies by hand, if it has one.
-pub(crate) fn supplied(directory: &Path, project: &Project) -> anyhow::Result<Option<Description>> {
+pub(crate) fn supplied(directory: &Path) -> anyhow::Result<Option<Description>> {
     let path = directory.join(FILE);
     if path.symlink_metadata().is_err() {
         return Ok(None);
     }
-    match read_description(&path) {
-        // Projects of earlier releases may keep data of their own under this name.
-        Err(why) if std::fs::read(&path).is_ok_and(|bytes| !resembles_description(&bytes)) => {
-            if !project.typed {
-                output::notice(format_args!("warning: the component gets no description of tables: {why}"));
-            }
-            Ok(None)
-        }
-        read => read.map(Some),
-    }
-}
-
-/// Whether a file, also one in UTF-16, has most of the members that a table's description needs.
-fn resembles_description(bytes: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(bytes).replace('\0', "");
-    let members = ["format", "tables", "key", "versions"];
-    members.iter().filter(|name| text.contains(&format!("\"{name}\""))).count() >= 3
+    read_description(&path).map(Some)
 }
 
 /// Asks a typed component for its description. That of a library without descriptions is `supplied`.
@@ -63,18 +46,15 @@ pub(crate) fn ask(host: &mut Host, supplied: Option<Description>) -> anyhow::Res
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::project::{Language, ProjectWorld};
 
     #[test]
-    fn a_faulty_description_is_refused_and_other_data_is_left_alone() {
+    fn a_faulty_description_is_refused() {
         let directory = tempfile::tempdir().unwrap();
-        let project = Project::new("x", Language::C, ProjectWorld::Stored, false);
         let supplied = |json: &str| {
             std::fs::write(directory.path().join(FILE), json).unwrap();
-            supplied(directory.path(), &project).map_err(|why| why.to_string())
+            supplied(directory.path()).map_err(|why| why.to_string())
         };
         assert_eq!(supplied("\u{feff}{\"format\":1}\r\n"), Ok(Some(Description::default())));
-        assert_eq!(supplied(r#"{"tables":[{"name":"terrace","seats":4}]}"#), Ok(None));
         let message = supplied(r#"{"format":1,"tables":[{"name":"t","key":"u8"}]}"#).unwrap_err();
         assert!(message.contains("tables.json: tables[t]: `versions` must"), "{message}");
     }

@@ -68,10 +68,10 @@ impl Tools<'_> {
         let allowed = allowed_packages(&manifest)?.join(",");
         let core = self.scratch("core.wasm")?;
         let mut command = go.command();
-        // The tag `statehouse` and `-checklinkname` serve the generator in projects of release 0.2.
-        command.args(["build", "-buildmode=c-shared", "-trimpath", "-tags=statehouse,timetzdata"]);
+        command.args(["build", "-buildmode=c-shared", "-trimpath", "-tags=timetzdata"]);
         // Otherwise each commit of the repository would give another component.
         command.arg("-buildvcs=false");
+        // Without `-checklinkname=0`, Go refuses the packages that refer to its runtime's private names.
         command.arg(format!("-ldflags=-w -checklinkname=0 -X runtime.machineAllowed={allowed}"));
         command.arg("-overlay").arg(overlay.write(&folder)?).arg("-o").arg(&core).arg(".");
         // Go compares this with its working directory, and must spell the project's paths as the overlay
@@ -86,7 +86,7 @@ impl Tools<'_> {
         Ok(Built::Core(direct))
     }
 
-    /// Runs the guest library's check of the machine's source. Libraries up to release 0.3.0 have none.
+    /// Runs the guest library's check of the machine's source. A project on bytes has no library.
     fn lint_go(&self, go: &Go, folder: &Path) -> anyhow::Result<()> {
         if !self.directory.join("statehouse/lint/cmd/main.go").is_file() {
             return Ok(());

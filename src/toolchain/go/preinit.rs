@@ -3,8 +3,6 @@
 //! A stored machine has a new instance for each batch, and starting one costs as much as dozens of commands.
 //! Promises: the initializers get the same time and random bytes as on a node, so results stay the same.
 
-use std::path::Path;
-
 use crate::compiler;
 use crate::project::{Language, Project, ProjectWorld};
 use crate::terminal::output;
@@ -12,19 +10,14 @@ use crate::terminal::progress::Progress;
 use crate::wasm::Codegen;
 use crate::wasm::prepare::preinit::{Initialization, START, preinitialize};
 
-/// The library's file that answers [`PREPARE_QUERY`]. Libraries up to release 0.3.0 lack it.
-const LIBRARY_FILE: &str = "statehouse/guest/memory.go";
 const PREPARE_QUERY: &[u8] = br#"{"$prepare":{}}"#;
 
 /// The most bytes by which the saved memory may enlarge a component.
 const ADDED_BYTES_MAX: usize = 16 << 20;
 
 /// Whether the memory of a project's component can be saved.
-pub fn is_possible(directory: &Path, project: &Project) -> bool {
-    project.language == Language::Go
-        && project.typed
-        && project.world == ProjectWorld::Stored
-        && directory.join(LIBRARY_FILE).is_file()
+pub fn is_possible(project: &Project) -> bool {
+    project.language == Language::Go && project.typed && project.world == ProjectWorld::Stored
 }
 
 /// Returns the component with its memory, or with a warning the same component. It must have started within a

@@ -28,8 +28,8 @@ use self::environment::Environment;
 use crate::library;
 use crate::project_build;
 use crate::python::quick::{QuickBuild, QuickEnd};
-use crate::terminal::output;
 use crate::terminal::progress::Progress;
+use crate::terminal::{output, text};
 use crate::tools::Tools;
 use crate::wasm::prepare::link;
 
@@ -145,12 +145,12 @@ impl Tools<'_> {
     /// all.
     fn python_world(&self, used: Option<&[&str]>) -> anyhow::Result<(PathBuf, &'static str)> {
         let (own, extended) = (self.directory.join("wit"), self.world.extended_name());
-        let contract = std::fs::read_to_string(own.join("machine.wit")).unwrap_or_default();
-        // Projects of earlier releases have a contract without the extended world.
-        if used.is_some_and(<[&str]>::is_empty) || !contract.contains(extended) {
+        let Some(used) = used else { return Ok((own, extended)) };
+        if used.is_empty() {
             return Ok((own, self.world.name()));
         }
-        let Some(used) = used else { return Ok((own, extended)) };
+
+        let contract = text::file(&own.join("machine.wit"))?;
         let narrowed = self.scratch("contract")?;
         write(&narrowed.join("machine.wit"), imports::narrow(&contract, used))?;
         Ok((narrowed, extended))

@@ -60,21 +60,11 @@ impl Need {
         let chain =
             |name| origin::chain(name, directory).map(|chain| format!(" ({chain})")).unwrap_or_default();
         match self {
-            Need::RandomBytes => {
-                let library = std::fs::read_to_string(directory.join("statehouse-guest/Cargo.toml"));
-                let renewal = match library {
-                    Ok(manifest) if !manifest.contains("getrandom-02") => {
-                        "; if that is not enough, replace the folder statehouse-guest, which is from an \
-                         earlier release, by `statehouse module update`"
-                    }
-                    _ => "",
-                };
-                format!(
-                    "the crate getrandom{} has no source of random bytes: enable the feature `random` of \
-                     statehouse-guest in Cargo.toml{renewal}",
-                    chain("getrandom")
-                )
-            }
+            Need::RandomBytes => format!(
+                "the crate getrandom{} has no source of random bytes: enable the feature `random` of \
+                 statehouse-guest in Cargo.toml",
+                chain("getrandom")
+            ),
             Need::UuidSource => format!(
                 "the crate uuid{} has no source of random bytes: enable its feature `rng-getrandom`, and the \
                  feature `random` of statehouse-guest, in Cargo.toml",

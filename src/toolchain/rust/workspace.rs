@@ -35,7 +35,6 @@ struct CargoMember {
 struct CargoDependency {
     name: String,
     features: Vec<String>,
-    path: Option<PathBuf>,
 }
 
 impl CargoWorkspace {
@@ -66,18 +65,13 @@ impl CargoWorkspace {
         Ok(manifest.get("profile").and_then(|all| all.get("release")?.get("overflow-checks")).is_some())
     }
 
-    /// Whether the guest library has the feature `strict`, and the member with this manifest leaves it off.
+    /// Whether the member with this manifest uses the guest library without its feature `strict`.
     pub fn lacks_strict_feature(&self, manifest: &Path) -> bool {
         let own = self.packages.iter().filter(|member| member.manifest_path == manifest);
-        let mut uses =
-            own.flat_map(|member| &member.dependencies).filter(|used| used.name == "statehouse-guest");
-        let offered = |used: &CargoDependency| {
-            let library: toml::Table =
-                text::file(&used.path.as_ref()?.join("Cargo.toml")).ok()?.parse().ok()?;
-            library.get("features")?.get("strict").cloned()
-        };
-        uses.clone().any(|used| used.path.is_none() || offered(used).is_some())
-            && !uses.any(|used| used.features.iter().any(|name| name == "strict"))
+        let dependencies = own.flat_map(|member| &member.dependencies);
+        let uses = Vec::from_iter(dependencies.filter(|used| used.name == "statehouse-guest"));
+
+        !uses.is_empty() && !uses.iter().any(|used| used.features.iter().any(|name| name == "strict"))
     }
 
     /// Removes the members' output from a shared target directory, if another workspace may have written it.

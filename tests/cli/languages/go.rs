@@ -16,10 +16,10 @@ fn project(parent: &Path, world: &str, fixture: &str) -> PathBuf {
 
 /// Go's garbage collector reads the clock. When a large command started it, in the function that allocates
 /// memory for the host, the guest trapped with "cannot leave component instance".
-fn apply_large_commands(node: &Node, is_expected: impl Fn(usize, &serde_json::Value) -> bool) {
+fn apply_large_commands(node: &Node) {
     for bytes in [[100_000; 40].as_slice(), &[1_500_000; 5]].concat() {
         let done = run_with(&mut node.command(["apply", "tally", "-", "--json"]), &vec![b'x'; bytes]).json();
-        assert!(is_expected(bytes, &done), "{bytes} bytes: {done}");
+        assert_eq!(done["ok"], bytes.to_string(), "{done}");
     }
 }
 
@@ -50,20 +50,11 @@ fn a_typed_machine_starts_from_saved_memory_and_takes_popular_types() {
 
 #[test]
 #[ignore = "needs Go: make test-guests"]
-fn a_stored_project_of_release_0_2_takes_large_commands() {
-    let directory = directory();
-    let project = project(directory.path(), "stored", "go/released");
-    let node = serve(&build(&project), "stored");
-    apply_large_commands(&node, |_, done| done["refused"]["code"] == 1);
-}
-
-#[test]
-#[ignore = "needs Go: make test-guests"]
 fn the_runtime_gives_the_same_results_everywhere_or_fails_by_name() {
     let directory = directory();
     let component = build(&project(directory.path(), "resident", "go/rules"));
     let node = serve(&component, "resident");
-    apply_large_commands(&node, |bytes, done| done["ok"] == bytes.to_string().as_str());
+    apply_large_commands(&node);
     for (command, answer) in [
         ("histories", "true"),
         ("changes", "50 49 7 1"),
@@ -104,15 +95,6 @@ fn time_and_random_numbers_in_an_initializer_are_refused_unless_allowed() {
         .failed(1, &["reads the clock while it is initialized", "early.go:5", "statehouse:allow"]);
     append(&project, "go.mod", "\n// statehouse:allow example.com/tally/early.v1\n");
     try_build(&project).failed(1, &["package example.com/tally/machine draws random numbers", "seed.go:6"]);
-}
-
-#[test]
-#[ignore = "needs Go: make test-guests"]
-fn a_project_of_release_0_2_still_builds() {
-    let directory = directory();
-    let project = project(directory.path(), "stored", "go/released");
-    super::try_build(&project).ok();
-    plays_its_scenario(&project, &project.join("tally.component.wasm").display().to_string());
 }
 
 #[test]

@@ -74,7 +74,7 @@ fn a_member_of_a_uv_workspace_gets_its_sibling_and_not_the_package_of_the_index(
     let root = "[tool.uv]\nworkspace.members = ['tally', 'rules']\nsources.shoprules.workspace = true";
     siblings.write("pyproject.toml", root);
     siblings.write("tally/pyproject.toml", TALLY);
-    // Release 0.3.0 left this behind.
+    // An earlier installation has left the index's package behind.
     siblings.write("tally/.venv/lib/python3.11/site-packages/shoprules.py", "ANSWER = 'foreign'");
     siblings.follows_an_edit();
 }

@@ -59,7 +59,7 @@ fn a_crate_that_needs_another_feature_gets_advice_that_fits_machines() {
         let done = build_with(directory().path(), dependency, expression);
         done.failed(1, &parts);
         assert_eq!(done.stderr.matches("\nerror[").count(), 0, "{done:?}");
-        assert!(!done.stderr.contains("you may need to enable") && !done.stderr.contains("earlier release"));
+        assert!(!done.stderr.contains("you may need to enable"));
     }
 }
 

@@ -1,13 +1,19 @@
-//! `module update` on the projects of releases, and the warning that names it. Nothing is built.
+//! `module update` on the projects of releases, and the warning and the refusal that name it. Nothing is
+//! built.
 
 use std::path::Path;
 use std::process::Command;
 
 use tempfile::TempDir;
 
-use super::{append, new_typed_project};
+use super::{append, new_project, new_typed_project};
 use crate::harness::process::{assert_has, directory, finish, program, write_file};
 use crate::released::later_releases;
+
+const RELEASE_0_3_0: &str = "dc1bfd4";
+const RELEASE_0_4_0: &str = "f40e177";
+/// The error that ends a build before it runs any tool, if a typed project has a file `interface.wit`.
+const BEFORE_TOOLS: &str = "the project has two interfaces";
 
 fn unpack(archive: &Path) -> TempDir {
     let released = directory();
@@ -16,8 +22,8 @@ fn unpack(archive: &Path) -> TempDir {
     released
 }
 
-fn projects_of_0_3_0() -> TempDir {
-    unpack(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/dc1bfd4/projects.tar.zst"))
+fn projects_of(commit: &str) -> TempDir {
+    unpack(&Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/released/{commit}/projects.tar.zst")))
 }
 
 /// The library of the last release may still be the present library.
@@ -33,8 +39,8 @@ fn the_library_of_each_release_is_updated_without_force() {
             let run = |verb: &str| finish(program().args(["module", verb]).current_dir(&project));
             // This ends a build before it runs any tool.
             append(&project, "interface.wit", "");
-            let has_warned = run("build").stderr.contains("of an earlier release");
-            assert_eq!(has_warned, !run("update").ok().is_empty(), "{language} in {}", archive.display());
+            let is_reported = run("build").stderr.contains("`statehouse module update .`");
+            assert_eq!(is_reported, !run("update").ok().is_empty(), "{language} in {}", archive.display());
 
             let parent = directory();
             let new = new_typed_project(parent.path(), language);
@@ -46,19 +52,24 @@ fn the_library_of_each_release_is_updated_without_force() {
 
 #[test]
 fn a_released_library_is_reported_after_a_formatter_has_changed_all_its_files() {
-    let released = projects_of_0_3_0();
-    let project = released.path().join("ts/typed/tally");
-    let files = finish(Command::new("find").args(["statehouse", "wit", "-type", "f"]).current_dir(&project));
-    for file in files.ok().lines().chain(["interface.wit"]) {
-        append(&project, file, "\n");
+    for (release, parts) in
+        [(RELEASE_0_3_0, &["too old"][..]), (RELEASE_0_4_0, &["of an earlier release", BEFORE_TOOLS])]
+    {
+        let released = projects_of(release);
+        let project = released.path().join("ts/typed/tally");
+        let files =
+            finish(Command::new("find").args(["statehouse", "wit", "-type", "f"]).current_dir(&project));
+        for file in files.ok().lines().chain(["interface.wit"]) {
+            append(&project, file, "\n");
+        }
+
+        finish(program().args(["module", "build"]).current_dir(&project)).failed(1, parts);
     }
-    let built = finish(program().args(["module", "build"]).current_dir(&project));
-    assert_has(&built.stderr, &["of an earlier release"]);
 }
 
 #[test]
-fn a_released_library_is_reported_and_becomes_that_of_a_new_project() {
-    let released = projects_of_0_3_0();
+fn a_library_that_is_too_old_is_refused_and_becomes_that_of_a_new_project() {
+    let released = projects_of(RELEASE_0_3_0);
     for (language, folder, file) in [
         ("go", "statehouse", "guest/table.go"),
         ("python", "statehouse", "table.py"),
@@ -69,7 +80,7 @@ fn a_released_library_is_reported_and_becomes_that_of_a_new_project() {
         let run = |arguments: &[&str]| finish(program().arg("module").args(arguments).current_dir(&project));
         // This ends a build before it runs any tool.
         append(&project, "interface.wit", "");
-        assert_has(&run(&["build"]).stderr, &["of an earlier release", "`statehouse module update .`"]);
+        run(&["build"]).failed(1, &["too old", "`statehouse module update .`"]);
 
         let file = format!("{folder}/{file}");
         let text = std::fs::read_to_string(project.join(&file)).unwrap();
@@ -84,8 +95,26 @@ fn a_released_library_is_reported_and_becomes_that_of_a_new_project() {
         let new = new_typed_project(parent.path(), language);
         finish(Command::new("diff").arg("-r").args([project.join(folder), new.join(folder)])).ok();
         assert_eq!(run(&["update"]).ok(), "");
-        assert!(!run(&["build"]).stderr.contains("warning"), "{language}");
+        let built = run(&["build"]);
+        built.failed(1, &[BEFORE_TOOLS]);
+        assert!(!built.stderr.contains("warning"), "{language}");
     }
+}
+
+#[test]
+fn a_contract_of_python_that_is_too_old_is_refused_and_replaced() {
+    let parent = directory();
+    let project = new_project(parent.path(), "python", "stored");
+    let run = |arguments: &[&str]| finish(program().arg("module").args(arguments).current_dir(&project));
+    let contract = || std::fs::read_to_string(project.join("wit/machine.wit")).unwrap();
+    let current = contract();
+
+    write_file(&project, "wit/machine.wit", current.replace("-extended", "-other"));
+    run(&["build"]).failed(1, &["wit/machine.wit", "too old", "`statehouse module update .`"]);
+
+    assert_eq!(run(&["update", "--force"]).ok(), "replaced  wit/machine.wit");
+    assert_eq!(contract(), current);
+    assert!(!project.join("statehouse").exists());
 }
 
 #[test]

@@ -55,9 +55,7 @@ impl Workspace {
     /// with.
     pub fn write_init(&self, machine: &str, value: Option<&[u8]>, is_resumed: bool) -> anyhow::Result<()> {
         let file = self.init(machine);
-        // Release 0.3.0 had one file.
-        let former =
-            fs::read(&file).or_else(|_| fs::read(self.directory.join("init"))).ok().filter(|_| is_resumed);
+        let former = if is_resumed { fs::read(&file).ok() } else { None };
         fs::write(&file, value.or(former.as_deref()).unwrap_or_default())
             .with_context(|| format!("cannot write {}", file.display()))
     }

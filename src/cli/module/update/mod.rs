@@ -24,6 +24,10 @@ const RELEASED: &str = include_str!("released.txt");
 const LIBRARY_PATHS: [&str; 6] =
     ["statehouse/", "statehouse-guest/", "wit/", "gen/", "exports_wasm.go", "machine/exports_wasm.go"];
 const CONTRACT: &str = "wit/machine.wit";
+/// The world that a build of Python needs in the contract.
+const EXTENDED_WORLD: &str = "stored-extended";
+/// The releases whose libraries this program does not build.
+const EARLY_RELEASES: [&str; 3] = ["0.1", "0.2.0", "0.3.0"];
 /// The files in which a project of Python or JavaScript may name the library as a package.
 const MANIFESTS: [&str; 4] = ["requirements.txt", "pyproject.toml", "Pipfile", "package.json"];
 const NO_COPY: &str = "the project has no copy of a guest library";
@@ -95,7 +99,8 @@ impl UpdateLibrary {
     }
 }
 
-/// Warns before a build if the project's library is of an earlier release, and fails if it is a mixture.
+/// Warns before a build if the project's library is of an earlier release. Fails if the library is too
+/// old, or a mixture.
 pub fn check(directory: &Path, project: &Project) -> anyhow::Result<()> {
     let command = format!("statehouse module update {}", directory.display());
     ensure!(
@@ -108,11 +113,19 @@ pub fn check(directory: &Path, project: &Project) -> anyhow::Result<()> {
         library.is_only_contract() || directory.join(&library.folder).is_dir(),
         "the project lacks {folder}/, its copy of the guest library: `{command}` writes it"
     );
+
+    let subject = if library.is_only_contract() {
+        format!("{CONTRACT} is the contract")
+    } else {
+        format!("{folder}/ is the guest library")
+    };
+    ensure!(
+        !library.is_too_old(),
+        "{subject} of release 0.3.0 or earlier, which is too old for {VERSION} to build: `{command}` \
+         replaces it"
+    );
+
     if library.is_outdated()? {
-        let subject = match library.is_only_contract() {
-            true => format!("{CONTRACT} is the contract"),
-            false => format!("{folder}/ is the guest library"),
-        };
         output::notice(format_args!(
             "warning: {subject} of an earlier release, without the corrections and checks of {VERSION}: \
              `{command}` replaces it"
@@ -149,10 +162,12 @@ struct LibraryCopy<'a> {
     current: BTreeMap<&'a str, &'a str>,
     /// The digests that each path has had in releases.
     released: BTreeMap<&'a str, Vec<&'a str>>,
-    /// The paths of the releases up to 0.3.0, the first with typed libraries.
+    /// The paths that the [`EARLY_RELEASES`] had.
     early_paths: BTreeSet<&'a str>,
     /// The project's spelling of [`GO_IMPORT`].
     go_import: String,
+    /// Whether the project uses a library. One of Python on bytes has only the contract.
+    uses_library: bool,
 }
 
 impl<'a> LibraryCopy<'a> {
@@ -161,7 +176,7 @@ impl<'a> LibraryCopy<'a> {
             Language::Rust => (Sdk::Rust, "rust", "statehouse-guest"),
             Language::Go if project.typed => (Sdk::Go, "go", "statehouse"),
             Language::Js | Language::Ts if project.typed => (Sdk::Js, "js", "statehouse"),
-            Language::Python if project.typed => (Sdk::Python, "python", "statehouse"),
+            Language::Python => (Sdk::Python, "python", "statehouse"),
             _ => return Ok(None),
         };
         let places = [PathBuf::from(folder), Path::new("src").join(folder)];
@@ -170,7 +185,9 @@ impl<'a> LibraryCopy<'a> {
             return Ok(None);
         }
         // A project may keep both the copy and the contract out of version control.
-        let has_copy = present.is_some() || !(directory.join(CONTRACT).exists() || names_package(directory));
+        let uses_library = project.typed || sdk == Sdk::Rust;
+        let has_copy = uses_library
+            && (present.is_some() || !(directory.join(CONTRACT).exists() || names_package(directory)));
         let starts: &[&str] = if has_copy { &LIBRARY_PATHS } else { &[CONTRACT] };
         let is_included = |path: &str| starts.iter().any(|start| path.starts_with(start));
         let folder = present.unwrap_or_else(|| folder.into());
@@ -184,22 +201,25 @@ impl<'a> LibraryCopy<'a> {
                 && is_included(path)
             {
                 released.entry(path).or_default().push(digest);
-                if matches!(release, "0.1" | "0.2.0" | "0.3.0") {
+                if EARLY_RELEASES.contains(&release) {
                     early_paths.insert(path);
                 }
             }
         }
         let go_import = if sdk == Sdk::Go { go_import(directory)? } else { GO_IMPORT.to_owned() };
-        Ok(Some(LibraryCopy { directory, folder, current, released, early_paths, go_import }))
+        Ok(Some(LibraryCopy { directory, folder, current, released, early_paths, go_import, uses_library }))
     }
 
-    /// Whether the project has the library itself from elsewhere, such as a package.
+    /// Whether the project has no library, or has it from elsewhere, such as a package.
     fn is_only_contract(&self) -> bool {
         self.current.keys().all(|path| *path == CONTRACT)
     }
 
     /// Describes an update, and the user's next step.
     fn summary(&self, changes: &[(&str, FileChange)], is_dry_run: bool) -> String {
+        if !self.uses_library {
+            return format!("{NO_COPY}, only {CONTRACT}");
+        }
         if self.is_only_contract() {
             return format!(
                 "{NO_COPY}, only {CONTRACT}: depend on version {VERSION} of the package, or create the \
@@ -260,6 +280,17 @@ impl<'a> LibraryCopy<'a> {
             changes.push((path, change));
         }
         Ok(changes)
+    }
+
+    /// Whether the copy is of one of the [`EARLY_RELEASES`]. This uses no digests, which a formatter changes.
+    fn is_too_old(&self) -> bool {
+        if self.is_only_contract() {
+            return text::file(&self.file(CONTRACT)).is_ok_and(|contract| !contract.contains(EXTENDED_WORLD));
+        }
+
+        let paths = self.current.keys().filter(|path| **path != CONTRACT);
+        let present = Vec::from_iter(paths.filter(|path| self.file(path).exists()));
+        !present.is_empty() && present.iter().all(|path| self.early_paths.contains(**path))
     }
 
     /// Whether the copy has an earlier release's version of a file, or lacks a file that came after 0.3.0.
@@ -370,6 +401,7 @@ mod tests {
             released: released.into(),
             early_paths: ["a", "b", "d"].into(),
             go_import: "\"shop/".into(),
+            uses_library: true,
         };
         test(&library, folder.path());
     }
