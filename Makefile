@@ -21,13 +21,10 @@ ifneq ($(and $(CROSS),$(filter-out build package,$(MAKECMDGOALS))),)
 $(error ARCH=$(ARCH) works only with `make build` and `make package`)
 endif
 PACKAGED := $(CARGO_TARGET_DIR)/$(if $(CROSS),aarch64-unknown-linux-gnu/release,dist)/statehouse
-# The commits of the releases, each with a folder in tests/released.
-RELEASES := fc179f2 0bf8cdc dc1bfd4 f40e177 de3eb26 4ce0faf
-LAST_RELEASE := $(lastword $(RELEASES))
-# The last release that adopted a resident machine's snapshots without restoring them.
-UNPROVEN_RELEASE := de3eb26
-# The last one whose end users shared instances.
-SHARING_RELEASE := de3eb26
+# The commit of the last release, the only one from which a cluster is upgraded node by node.
+LAST_RELEASE := 4ce0faf
+# The commit of 0.5.0, whose end users shared instances, and whose snapshots of resident machines were unproven.
+OLD_RELEASE := de3eb26
 
 CARGO_TEST := cargo test --locked
 # Builds the program with the dependencies' features that tests add, so that `make test` has done it already.
@@ -93,7 +90,7 @@ build-tests: prepare
 	$(CARGO_TEST) --workspace --tests --no-run
 
 PROJECT_SUITES := $(addprefix test-projects-,rust go python js ts c zig)
-SUITES := check-libraries lint doc manual check-macos test $(PROJECT_SUITES) $(RELEASES:%=test-upgrade-%) $(addprefix test-,auction \
+SUITES := check-libraries lint doc manual check-macos test $(PROJECT_SUITES) $(addprefix test-,upgrade-last upgrade-old auction \
 	system typed sqlite rust go python javascript other-guests programs compilers packages s3 standby succession erasure way-back disks console deploy libraries bindings peers \
 	closed applications guides capacity plateau java public web simulation clients kubernetes races interpreter crate install package)
 
@@ -237,17 +234,20 @@ test-applications: prepare ## deploy the auction to three nodes with TLS and use
 	PATH="$${STATEHOUSE_TOOLS:-$(TOOLS)}/guests/py/bin:$$PATH" $(WITH_TESTED) python3 -B tests/typed/deployment.py
 
 .PHONY: test-upgrade
-test-upgrade: $(RELEASES:%=test-upgrade-%) ## upgrade a running cluster of each release node by node, and go back, under load
+test-upgrade: test-upgrade-last test-upgrade-old ## run both of the next two
 
 .PHONY: test-upgrade-last
-test-upgrade-last: test-upgrade-$(LAST_RELEASE) ## the part of test-upgrade for the last release
-
-test-upgrade-%: prepare
-	tests/released/build $* "$(TOOLS)/released"
+test-upgrade-last: build-last-release ## upgrade a running cluster of the last release node by node, and go back, under load
 	$(TESTED_BUILD)
-	tests/released/upgrade "$(TOOLS)/released/$*" $(TESTED)
-	$(if $(filter $(UNPROVEN_RELEASE),$*),tests/released/unrestorable "$(TOOLS)/released/$*" $(TESTED))
-	$(if $(filter $(SHARING_RELEASE),$*),STATEHOUSE="$(TOOLS)/released/$*" python3 -B tests/typed/separation_upgrade.py $(TESTED))
+	python3 -B tests/released/upgrade "$(TOOLS)/released/$(LAST_RELEASE)" $(TESTED)
+
+.PHONY: test-upgrade-old
+test-upgrade-old: prepare ## check that 0.5.0 is refused in a rolling upgrade, and upgrade its stopped clusters
+	tests/released/build $(OLD_RELEASE) "$(TOOLS)/released"
+	$(TESTED_BUILD)
+	python3 -B tests/released/too-old "$(TOOLS)/released/$(OLD_RELEASE)" $(TESTED)
+	python3 -B tests/released/unrestorable "$(TOOLS)/released/$(OLD_RELEASE)" $(TESTED)
+	STATEHOUSE="$(TOOLS)/released/$(OLD_RELEASE)" python3 -B tests/typed/separation_upgrade.py $(TESTED)
 
 .PHONY: build-last-release
 build-last-release: prepare

@@ -14,10 +14,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use statehouse::id::ClusterVersion;
 use tempfile::TempDir;
 
 use crate::harness::cluster::wait_for_replicas;
-use crate::harness::process::{Node, directory, json_lines, program, run_with, write_file};
+use crate::harness::process::{Node, directory, json_lines, offline, program, run_with};
 use crate::harness::wait::{SOON, Wait};
 use crate::operations;
 
@@ -146,12 +147,20 @@ fn write(node: &Node, answers: &str) {
     assert_eq!(node.run(["kv", "get", "k/moved"]).ok(), "new");
 }
 
+/// Checks that the cluster has come up with the version of the last release, and holds it.
+fn check_held_version(node: &Node) {
+    let status = node.run(["status", "--json"]).json();
+    assert_eq!(status["cluster_version"], ClusterVersion::OLDEST.0, "{status}");
+    assert!(status["hold"].is_object(), "{status}");
+}
+
 fn check_single_node(name: &str) {
     for release in releases() {
         let (data, answers) = unpack(&release, name);
         // The second start reads what the first one wrote.
         for _ in 0..2 {
             let node = Node::serve(data.path(), &[]);
+            check_held_version(&node);
             for machine in MACHINES {
                 node.run(["machine", "verify", machine, "--timeout", "300"]).ok();
             }
@@ -251,36 +260,36 @@ fn start_nodes_with<const N: usize>(data: &Path, numbers: [usize; N], arguments:
     })
 }
 
-/// A node that is away may return with release 0.2.0, which could neither compile such a component nor follow
-/// such settings.
-#[test]
-fn composed_components_and_limits_of_inputs_wait_for_the_last_node() {
-    let _lock = lock_peers();
-    let data = extract(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/0bf8cdc"), "cluster");
-    let [node, _second] = start_nodes(data.path(), [0, 1]);
-    let file = write_file(data.path(), "composed.wasm", crate::module::composition::composed(2));
-    let push = || node.run(["module", "push", &file]);
-    let set = || node.run(["machine", "set", "notes", "input_fuel=5000000000"]);
-    std::thread::scope(|scope| {
-        scope.spawn(|| push().failed(1, &["several memories", "cluster version 8", "has 6"]));
-        set().failed(1, &["cluster version 8", "has 6"]);
-    });
-    let _third = start_nodes(data.path(), [2]);
-    node.run(["cluster", "finalize"]).ok();
-    set().ok();
-    push().ok();
-}
-
 #[test]
 fn the_data_of_a_killed_cluster_is_complete_on_each_node() {
     let _lock = lock_peers();
     for release in releases() {
         let (data, answers) = unpack(&release, "cluster");
         let nodes = start_nodes(data.path(), [0, 1, 2]);
+        nodes.iter().for_each(check_held_version);
         let verify = || MACHINES.iter().for_each(|machine| wait_for_replicas(&nodes[0], machine));
         verify();
         nodes.iter().for_each(|node| ask_again(node, &answers, ""));
         write(&nodes[1], &answers);
         verify();
+    }
+}
+
+/// A minority cannot raise the version, so `recover` must open its data as the release left it.
+#[test]
+fn one_node_of_a_killed_cluster_can_be_recovered() {
+    let _lock = lock_peers();
+    for release in releases() {
+        let cluster = extract(&release, "cluster");
+        let data = cluster.path().join("n0");
+        offline(&["recover", "--data-dir", data.to_str().unwrap(), "--yes"]).ok();
+
+        let [node] = start_nodes(cluster.path(), [0]);
+        check_held_version(&node);
+        for machine in MACHINES {
+            node.run(["machine", "verify", machine, "--timeout", "300"]).ok();
+        }
+        assert!(!node.run(["kv", "get", "k/", "--prefix"]).ok().is_empty());
+        node.run(["kv", "put", "recovered", "yes"]).ok();
     }
 }

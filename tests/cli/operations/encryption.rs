@@ -4,7 +4,6 @@ use std::fs;
 
 use super::*;
 use crate::harness::process::{Done, write_file};
-use crate::released::hold::data_of_version_10;
 
 /// Writes the file of a key, and returns its path.
 pub(super) fn key_file(root: &Path, name: &str) -> String {
@@ -164,19 +163,4 @@ fn a_key_is_read_as_tools_write_it_and_never_shown() {
     listed(&"a".repeat(2_000)).failed(1, &["more than 1024 bytes"]);
     list(location, &path(root.path(), "missing")).failed(1, &["cannot read the key file", "missing"]);
     offline(&["backup", location, "--list", "--key-command", "exit 3"]).failed(1, &["key command", "3"]);
-}
-
-#[test]
-fn encryption_waits_until_the_cluster_cannot_go_back() {
-    let (root, data) = (directory(), data_of_version_10("stopped"));
-    let (location, key) = (path(root.path(), "backups"), key_file(root.path(), "key"));
-    let settings = format!("[backup]\nto = {location:?}\nkey_file = {key:?}\nevery_ms = 1000\n");
-    let node = Node::serve(data.path(), &["--config", &write_file(root.path(), "node.toml", settings)]);
-    WAIT.until("doctor names the remedy", || {
-        node.run(["doctor"]).text().contains("encrypted backups need the")
-    });
-    assert_eq!(files(&format!("{location}/backups")), [""; 0]);
-    node.run(["cluster", "finalize"]).ok();
-    WAIT.until("there is a backup", || !manifests(&location).is_empty());
-    list(&location, &key).ok();
 }

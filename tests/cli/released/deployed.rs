@@ -1,5 +1,5 @@
 //! An application that a release has deployed in two environments: its sites, hooks, schedule, waiting
-//! request and access check. `write_deployed` in `tests/released/make` shows the data.
+//! request and access rules. `write_deployed` in `tests/released/make` shows the data.
 
 use std::net::TcpListener;
 use std::path::Path;

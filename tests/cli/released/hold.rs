@@ -41,22 +41,20 @@ fn write_held_ms(data: &Path, held_ms: u64) {
 }
 
 #[test]
-fn the_version_is_held_until_the_upgrade_is_finalized() {
+fn an_older_version_rises_to_the_oldest_which_is_held_until_the_upgrade_is_finalized() {
     let data = data_of_version_10("stopped");
     let node = Node::serve(data.path(), &[]);
     assert!((THREE_DAYS_MS - 600_000..=THREE_DAYS_MS).contains(&left_ms(&node)));
-    assert_has(node.run(["status"]).ok(), &["version 10, held until 2"]);
-    let advice = ["held until 2", "access functions", "`statehouse cluster finalize`"];
+    assert_has(node.run(["status"]).ok(), &["version 11, held until 2"]);
+    let advice = ["held until 2", "sealed cursors", "`statehouse cluster finalize`"];
     assert_has(node.run(["doctor"]).ok(), &advice);
-    let share = || node.run(["machine", "share-instances", "notes", "on"]);
-    share().failed(1, &["cluster version 11", "has 10", "`statehouse cluster finalize`"]);
-    assert_eq!(format_of(data.path()), 8);
+    node.run(["machine", "share-instances", "notes", "on"]).ok();
+    assert_eq!(format_of(data.path()), 9);
 
-    assert_has(node.run(["cluster", "finalize"]).ok(), &["from 10 to 12"]);
+    assert_has(node.run(["cluster", "finalize"]).ok(), &["from 11 to 12"]);
     assert_eq!(format_of(data.path()), 10);
     assert_eq!((&status(&node)["cluster_version"], &status(&node)["hold"]), (&12.into(), &Value::Null));
     assert!(!node.run(["doctor"]).ok().contains("finalize"));
-    share().ok();
     assert_has(node.run(["cluster", "finalize"]).ok(), &["has version 12"]);
 }
 
@@ -90,7 +88,7 @@ fn a_recovery_keeps_the_way_back() {
 
 #[test]
 fn the_hold_counts_the_runs_since_the_former_release_has_last_run() {
-    let data = data_of_version_10("stopped");
+    let data = data_of_version_11("stopped");
     // As after an upgrade that was taken back.
     write_held_ms(data.path(), THREE_DAYS_MS);
     let node = Node::serve(data.path(), &[]);
@@ -108,10 +106,10 @@ fn the_hold_counts_the_runs_since_the_former_release_has_last_run() {
 #[test]
 fn each_node_can_hold_the_version_and_one_that_is_away_prevents_its_rise() {
     let _lock = lock_peers();
-    let data = data_of_version_10("cluster");
+    let data = data_of_version_11("cluster");
     let [node, _second] = start_nodes_with(data.path(), [0, 1], &["--hold-version", "0s"]);
-    node.run(["cluster", "finalize"]).failed(1, &["keeps version 10", "n2 (0.5.0)", "member remove"]);
-    assert_has(node.run(["status"]).ok(), &["version 10, held at least until", "n2 (0.5.0)"]);
+    node.run(["cluster", "finalize"]).failed(1, &["keeps version 11", "n2 (0.6.0)", "member remove"]);
+    assert_has(node.run(["status"]).ok(), &["version 11, held at least until", "n2 (0.6.0)"]);
     let [third] = start_nodes_with(data.path(), [2], &[]);
     assert!(left_ms(&node) > THREE_DAYS_MS / 2);
     third.stop();
@@ -129,7 +127,7 @@ fn a_new_cluster_has_the_newest_version_when_it_is_ready() {
 /// The former release would not recognize a later component in a backup.
 #[test]
 fn builtin_kv_stays_that_of_the_former_release_until_the_version_rises() {
-    let data = data_of_version_10("stopped");
+    let data = data_of_version_11("stopped");
     let node = Node::serve(data.path(), &[]);
     let module_of = |machine: &str| node.run(["machine", "show", machine, "--json"]).json()["module"].clone();
     node.run(["machine", "create", "held-kv", "--module", "builtin:kv"]).ok();
