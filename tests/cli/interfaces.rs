@@ -1,4 +1,4 @@
-//! Compares the command line, the settings and the metrics with former releases.
+//! Compares the command line, the settings and the metrics with the last release.
 
 #[path = "../released/compare.rs"]
 mod compare;

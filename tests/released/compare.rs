@@ -3,6 +3,9 @@
 //! `tests/released/RELEASE/` has a list for each interface, one item on each line. Items may be added but not
 //! changed or removed. To permit a change, put `#` before its line and the reason after it.
 //!
+//! Every release keeps `stored.txt`, because its data must always open. Only the last release keeps the other
+//! lists, because only its programs must keep working.
+//!
 //! With `NEW_RELEASE=NAME`, the tests write the lists of the present version to `tests/released/NAME/`
 //! instead.
 

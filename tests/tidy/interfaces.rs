@@ -8,6 +8,10 @@ use std::path::PathBuf;
 
 use compare::{compare, missing};
 
+/// The declarations of stored data: the contract of stored components, and the messages in logs and backups.
+const STORED: [&str; 4] =
+    ["proto/statehouse/access", "proto/statehouse/backup", "proto/statehouse/tables", "wit"];
+
 /// Lists the declarations in a `.proto` or WIT file, each after the blocks around it, such as
 /// `message ApplyResponse: oneof outcome: bytes ok = 3`. Ignores comments and the options of fields.
 fn declarations(text: &str) -> Vec<String> {
@@ -61,18 +65,33 @@ fn files_below(path: PathBuf) -> Vec<PathBuf> {
     paths.into_iter().flat_map(files_below).collect()
 }
 
+/// Lists the declarations in these files, each after the name of its file.
+fn items_of(files: impl IntoIterator<Item = PathBuf>) -> Vec<String> {
+    let mut items = Vec::new();
+    for file in files {
+        let declared = declarations(&fs::read_to_string(&file).expect("a readable file"));
+        let name = file.file_name().expect("files have names").display();
+        items.extend(declared.iter().chain(&exports(&declared)).map(|item| format!("{name}: {item}")));
+    }
+    items
+}
+
+fn stored_files() -> Vec<PathBuf> {
+    STORED.iter().flat_map(|folder| files_below(super::project().join(folder))).collect()
+}
+
+#[test]
+fn stored_data_has_all_declarations_of_former_releases() {
+    compare("stored.txt", &items_of(stored_files()));
+}
+
 #[test]
 fn the_protocol_has_everything_of_former_releases() {
-    let project = super::project();
-    let mut present = Vec::new();
-    for directory in ["proto/statehouse", "wit"] {
-        for file in files_below(project.join(directory)) {
-            let declared = declarations(&fs::read_to_string(&file).expect("a readable file"));
-            let name = file.file_name().expect("files have names").display();
-            present.extend(declared.iter().chain(&exports(&declared)).map(|item| format!("{name}: {item}")));
-        }
-    }
-    compare("protocol.txt", &present);
+    let stored = stored_files();
+    let mut files = files_below(super::project().join("proto/statehouse"));
+    files.retain(|file| !stored.contains(file));
+
+    compare("protocol.txt", &items_of(files));
 }
 
 #[test]
