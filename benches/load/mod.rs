@@ -53,6 +53,11 @@ pub async fn one(client: &Client, kind: Kind, number: u64) {
 pub async fn unary(nodes: &[Node], kind: Kind, clients: usize, time: Duration) -> Vec<u32> {
     let connections: Vec<Client> =
         (0..clients.div_ceil(CLIENTS_PER_CONNECTION)).map(|_| nodes[0].client()).collect();
+    // Clients keep their connections, so the handshakes are not timed.
+    for client in &connections {
+        one(client, kind, 0).await;
+    }
+
     let end = Instant::now() + time;
     let tasks: Vec<_> = (0..clients)
         .map(|number| {
@@ -75,6 +80,8 @@ pub async fn unary(nodes: &[Node], kind: Kind, clients: usize, time: Duration) -
 /// Keeps `under_way` requests in flight on one stream. Returns the latency of each, in microseconds.
 pub async fn stream(nodes: &[Node], kind: Kind, under_way: usize, time: Duration) -> Vec<u32> {
     let client = nodes[0].client();
+    one(&client, kind, 0).await;
+
     let mut began = vec![Instant::now(); under_way];
     let mut took = Vec::new();
     let end = Instant::now() + time;

@@ -43,11 +43,10 @@ fn has_users() -> bool {
     std::env::var_os("STATEHOUSE_USERS").is_some()
 }
 
-fn found(data_dir: &Path) {
-    // Fails for a node that restarts, and for releases before `init`, which found their cluster by
-    // --bootstrap.
+fn found(data_dir: &Path, is_closed: bool) {
+    // Fails for a node that restarts.
     harness::process::finish(program().args(["init", "--data-dir"]).arg(data_dir));
-    if is_secure() {
+    if is_closed {
         harness::process::finish(program().args(["cluster", "close", "--data-dir"]).arg(data_dir)).ok();
     }
 }
@@ -61,13 +60,13 @@ impl Node {
         let mut command = program();
         match is_secure() {
             true => {
-                found(data_dir);
+                found(data_dir, true);
                 command.args(["serve", "--peer", "127.0.0.1:0"])
             }
             false => command.arg("dev"),
         };
         command.args(["--json", "--client", "127.0.0.1:0", "--http", "127.0.0.1:0", "--data-dir"]);
-        let mut node = Node::spawn(command.arg(data_dir), data_dir);
+        let mut node = Node::spawn(command.arg(data_dir), data_dir, is_secure());
         if has_users() && !is_secure() {
             node.with_password("auth enable");
             node.token = Some(node.with_password("login root"));
@@ -98,25 +97,29 @@ impl Node {
     /// Starts a node of a cluster: one that joins the node with the client address `join`, or without it the
     /// first.
     pub fn serve(data_dir: &Path, number: usize, join: Option<&str>) -> Node {
+        Node::serve_as(data_dir, number, join, is_secure())
+    }
+
+    fn serve_as(data_dir: &Path, number: usize, join: Option<&str>, is_closed: bool) -> Node {
         let mut command = program();
         command.args(["serve", "--json", "--client", "127.0.0.1:0", "--peer", "127.0.0.1:0"]);
         command.args(["--name", &format!("bench-{number}"), "--data-dir"]).arg(data_dir);
         match join {
             Some(address) => command.args(["--join", address]),
             None => {
-                found(data_dir);
+                found(data_dir, is_closed);
                 command.args(["--bootstrap", "--no-machine"])
             }
         };
-        if is_secure() && join.is_some() {
+        if is_closed && join.is_some() {
             command.arg("--token-file").arg(data_dir.with_file_name("1").join("admin-token"));
         }
-        Node::spawn(&mut command, data_dir)
+        Node::spawn(&mut command, data_dir, is_closed)
     }
 
-    fn spawn(command: &mut Command, data_dir: &Path) -> Node {
+    fn spawn(command: &mut Command, data_dir: &Path, is_closed: bool) -> Node {
         let node = harness::process::Node::start_with_stderr(command, Stdio::null());
-        let authorities = if is_secure() { vec![data_dir.join("tls/ca.pem")] } else { Vec::new() };
+        let authorities = if is_closed { vec![data_dir.join("tls/ca.pem")] } else { Vec::new() };
         let token =
             std::fs::read_to_string(data_dir.join("admin-token")).ok().map(|token| token.trim().to_owned());
         Node { node, token, tls: TlsFiles { authorities, ..TlsFiles::default() } }
@@ -175,10 +178,20 @@ pub struct Cluster {
 
 impl Cluster {
     pub async fn start(directory: &Path) -> Cluster {
+        Cluster::start_as(directory, is_secure()).await
+    }
+
+    /// Starts a cluster that is closed or open, whatever the environment says.
+    pub async fn start_as(directory: &Path, is_closed: bool) -> Cluster {
         let mut nodes: Vec<Node> = Vec::new();
         for number in 1..=NODES {
             let join = nodes.first().map(|first| first.address().to_owned());
-            nodes.push(Node::serve(&directory.join(number.to_string()), number, join.as_deref()));
+            nodes.push(Node::serve_as(
+                &directory.join(number.to_string()),
+                number,
+                join.as_deref(),
+                is_closed,
+            ));
         }
         let cluster = Cluster { nodes };
         let client = cluster.nodes[0].client();
