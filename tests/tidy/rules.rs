@@ -23,7 +23,7 @@ const LAYERS: &[&[&[&str]]] = &[
     &[
         &["machine", "kv_requests", "entry"],
         &["error"],
-        &["id", "kv", "time", "channel", "priority", "limit", "memory", "thread_safe"],
+        &["id", "kv", "time", "channel", "priority", "limit", "memory", "text", "thread_safe"],
     ],
     &[&["raft"]],
     &[&["storage"]],

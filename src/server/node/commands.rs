@@ -188,20 +188,6 @@ impl Commands {
         Ok(stored.map(|OutcomeWithReason { applied, reason }| (applied, reason)))
     }
 
-    /// Sends a command only if this node leads the machine: it is neither forwarded nor queued.
-    pub async fn apply_as_leader(
-        &self,
-        requester: &Requester,
-        machine: &str,
-        command: Bytes,
-    ) -> Result<Applied, Error> {
-        let _inside = self.lifecycle.enter()?;
-        let found = self.router.find_ready(machine).await?;
-        found.serving()?;
-        let operation = self.router.with_user(requester, found.record.group(), Operation::command(command));
-        Ok(self.router.propose_here(found.record.group(), &operation).await?.applied)
-    }
-
     /// Runs a query on a machine.
     pub async fn query(
         &self,

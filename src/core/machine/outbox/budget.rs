@@ -2,7 +2,7 @@
 //!
 //! An operation names up to 1,000 entries, whatever they cost. Those that exceed the budget stay in their
 //! outbox, and its leader proposes them again. Fuel differs between replicas, so it cannot count here: the
-//! leader limits the time of an operation instead (`node::delivery`).
+//! leader limits the time of an operation instead (`node::outbox::delivery`).
 
 use super::entry::Entry;
 use crate::id::ClusterVersion;

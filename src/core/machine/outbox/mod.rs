@@ -1,8 +1,8 @@
 //! A machine's outbox: its timers, its messages to other machines, and its webhooks.
 //!
 //! An input adds entries under its savepoint, so a refusal undoes them. The leader reads the committed
-//! entries and acts on them (`node::delivery`), and every result returns through the log. So a leader may
-//! repeat any step, or act late after it has lost its leadership.
+//! entries and acts on them (`node::outbox::delivery`), and every result returns through the log. So a leader
+//! may repeat any step, or act late after it has lost its leadership.
 //!
 //! Promises: a timer fires once, and never before its time on the log's clock. A message is applied at most
 //! once, and after the earlier ones to its receiver. An entry ends only by success, by a reply to the

@@ -196,16 +196,6 @@ impl Node {
         self.parts.leases.close_session(&self.requester, machine, session).await
     }
 
-    /// Sends a command only if this node leads the machine: it is neither forwarded nor queued.
-    ///
-    /// # Errors
-    /// `NotLeader`, with the leader's node if it is known here: the command was not applied. For others see
-    /// [`apply`](Node::apply).
-    #[doc(hidden)]
-    pub async fn apply_as_leader(&self, machine: &str, command: Bytes) -> Result<Applied, Error> {
-        self.parts.commands.apply_as_leader(&self.requester, machine, command).await
-    }
-
     /// The client address of the node that leads a machine, if that is another one and known here. Clients
     /// that use it avoid the forwarding.
     #[doc(hidden)]

@@ -1,5 +1,5 @@
-//! The leaders' part, as in `node::delivery`: reads outboxes, fires timers, and carries deliveries and their
-//! outcomes between groups. On the way, operations are lost, delayed and repeated.
+//! The leaders' part, as in `node::outbox::delivery`: reads outboxes, fires timers, and carries deliveries
+//! and their outcomes between groups. On the way, operations are lost, delayed and repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
 
