@@ -9,8 +9,6 @@ pub struct ExitCode(u8);
 impl ExitCode {
     /// The command succeeded.
     pub const SUCCESS: ExitCode = ExitCode(0);
-    /// The command failed.
-    pub const FAILURE: ExitCode = ExitCode(1);
 
     /// Ends the process at once, without running exit handlers.
     ///

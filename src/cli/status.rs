@@ -24,11 +24,19 @@ const LISTED_MAX: u64 = 50;
         statehouse status --endpoints 10.0.0.1:7070 --json | jq .not_ready")]
 pub struct Status {}
 
+/// Fails if the cluster is too old for this program. A node that is starting does not know its version yet.
+pub(super) fn check_served(status: &RemoteStatus) -> anyhow::Result<()> {
+    if status.not_ready.is_some() {
+        return Ok(());
+    }
+    status.cluster_version.check_served().map_err(anyhow::Error::msg)
+}
+
 impl Status {
     pub async fn run(self, global: &Global) -> anyhow::Result<()> {
         let client = global.client()?;
         let status = client.status().await?;
-        status.cluster_version.check_served().map_err(anyhow::Error::msg)?;
+        check_served(&status)?;
         let is_listed = global.json || status.machines <= LISTED_MAX;
         let machines = if is_listed { client.machines().await? } else { Vec::new() };
         let nodes = client.survey().await?;

@@ -33,9 +33,9 @@ const LAYERS: &[&[&[&str]]] = &[
         &["service"],
         &["api"],
         &["node"],
-        &["bindings"],
+        &["bindings", "backup"],
         &["watch", "catalog", "oidc"],
-        &["net", "backup", "bbolt", "config", "wakeup", "fd_limit", "gzip", "http_client", "responses"],
+        &["net", "bbolt", "config", "wakeup", "fd_limit", "gzip", "http_client", "responses"],
     ],
 ];
 
@@ -66,9 +66,10 @@ const NODE_LAYERS: &[&[&str]] = &[
     &["live", "healing", "supervision"],
     &["machines", "leases", "watches", "consistency", "health", "outbox::delivery"],
     &["tables"],
-    &["upkeep"],
+    &["upkeep::disk_space"],
     &["commands"],
     &["modules"],
+    &["upkeep"],
     &["router"],
     &["base"],
     &["peers"],
@@ -291,7 +292,8 @@ fn place_of(module: &str) -> Option<(usize, usize)> {
 
 /// The entry of [`NODE_LAYERS`] for a path below `node`. The two halves of `outbox` are in different layers.
 fn node_part(path: &[&str]) -> String {
-    path[..if path[0] == "outbox" { path.len().min(2) } else { 1 }].join("::")
+    let is_own_part = path[0] == "outbox" || path.starts_with(&["upkeep", "disk_space"]);
+    path[..if is_own_part { path.len().min(2) } else { 1 }].join("::")
 }
 
 /// The directory of the modules that a file declares.

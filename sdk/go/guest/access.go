@@ -37,7 +37,7 @@ type Access interface {
 //	(V, bool)  false denies access
 //	(V, *F)    an error of the query's type refuses the call
 //
-// The verdict must come back equal from its JSON, which has at most 1 KiB. The machine needs cluster version 11.
+// The verdict must come back equal from its JSON, which has at most 1 KiB.
 func SharedQuery(signature string, access, f any, doc string) {
 	declare(roleQuery, signature, f, doc).access = &accessFunction{
 		handler: reflect.ValueOf(access), prepare: prepareAccess, call: callWithAccess,

@@ -20,7 +20,7 @@ const indexesMax = 16
 //	var byEmail = guest.Index(users, func(u *User) *string { return &u.Email }).Unique()
 //
 // An upgrade builds a new index in the background. Until it is complete, reading it refuses the input with
-// [CodeIndexNotReady]. A machine with an index needs cluster version 9.
+// [CodeIndexNotReady].
 func Index[K, V, A any](t Table[K, V], field func(*V) *A) By1[K, V, A] {
 	return newIndex[By1[K, V, A]](t, func(row *V) []any { return listOf(field(row)) })
 }

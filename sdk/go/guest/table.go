@@ -66,7 +66,7 @@ func (t Table[K, V]) Removed(fields ...string) Table[K, V] {
 	return t
 }
 
-// Counted declares that the table keeps its number of rows, for [Table.Count]. That needs cluster version 9.
+// Counted declares that the table keeps its number of rows, for [Table.Count].
 func (t Table[K, V]) Counted() Table[K, V] {
 	t.checkDeclared("a count")
 	t.table.isCounted = true

@@ -20,7 +20,7 @@ const shownKeyBytesMax = 200
 //		return Account{Cents: cents, Currency: "EUR"}, nil
 //	})
 //
-// Rows are converted when they are read, and after an upgrade in the background. That needs cluster version 8.
+// Rows are converted when they are read, and after an upgrade in the background.
 func WithVersion[K, Old, New any](former Table[K, Old], version uint32, convert func(Old) (New, error)) Table[K, New] {
 	next := &tableVersion{table: former.table, value: reflect.TypeFor[New](), number: version, former: former.version}
 	next.convert = func(json []byte) (_ []byte, err error) {

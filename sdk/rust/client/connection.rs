@@ -12,10 +12,9 @@ use std::time::Duration;
 
 use statehouse::types::HostCode;
 use statehouse::{
-    Applied, AutoSession, ClientWatch, Consistency, Error, Index, KeptLease, KeySpan, Outcome, Refusal, Revision,
-    SessionOptions, WatchSpec, Watched,
+    Applied, AutoSession, Client, ClientWatch, Consistency, Error, Index, KeptLease, KeySpan, LiveQueries,
+    LiveQuery, Outcome, QueryResponse, Refusal, Revision, SessionOptions, WatchSpec, Watched,
 };
-use statehouse::{Client, LiveQueries, LiveQuery, QueryResponse};
 use statehouse_codec::{Mode, Object, Type, decode, encode_call};
 
 /// The code of a refusal whose message is the JSON of a typed error.

@@ -105,7 +105,7 @@ impl Outcome {
     }
 }
 
-/// A machine that calls one of these methods imports `messages`, which needs cluster version 8.
+/// A machine that calls one of these methods imports `messages`.
 impl Change<'_> {
     /// Sets a timer, and returns its id. This machine receives `command` when the log's clock has reached
     /// `at_ms`. With an `interval_ms` above 0, it does so again at each multiple of the interval after

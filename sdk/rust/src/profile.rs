@@ -1,4 +1,4 @@
-//! The caller's roles and claims. A component that asks for them needs cluster version 9.
+//! The caller's roles and claims.
 
 #[cfg(target_family = "wasm")]
 use self::bindings::{claims, roles};

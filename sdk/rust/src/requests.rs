@@ -1,4 +1,4 @@
-//! HTTP requests below a destination. A component that uses them needs cluster version 10.
+//! HTTP requests below a destination.
 
 use std::fmt;
 use std::time::Duration;

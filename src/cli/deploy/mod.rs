@@ -167,8 +167,7 @@ impl Deploy {
         let application = &application.with_site_machine();
         let endpoints = endpoints_of(application, global)?;
         let client = &Global { endpoints: endpoints.to_vec(), ..global.clone() }.client()?;
-        let version = client.status().await?.cluster_version;
-        version.check_served().map_err(anyhow::Error::msg)?;
+        super::status::check_served(&client.status().await?)?;
         // Before the builds, so that a faster deployment of newer sources is noticed, and not replaced.
         let view = match self.read_cluster(client, application).await {
             Err(why) if why.is::<NeedsAdministrator>() => {
@@ -200,7 +199,7 @@ impl Deploy {
             site,
             ownership,
             cluster: format!("{:016x}", view.records.cluster),
-            version,
+            version: client.status().await?.cluster_version,
             endpoints,
             has_access: view.access.is_some(),
             has_chosen_name: overrides.name.is_some(),

@@ -125,8 +125,9 @@ pub async fn import(
     }
     check_module(client, module).await?;
     // An export has no seed. It goes with the rows, so that no interruption leaves the machine without one.
-    let version = client.status().await?.cluster_version;
-    version.check_served().map_err(anyhow::Error::msg)?;
+    let status = client.status().await?;
+    crate::cli::status::check_served(&status)?;
+    let version = status.cluster_version.max(ClusterVersion::OLDEST);
     let (mut spooled, state) = spool(&mut lines, version)?;
     lines.warn(as_json);
     let machine = SavedMachine {

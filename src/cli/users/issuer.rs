@@ -200,11 +200,7 @@ impl IssuerCommand {
             }
             IssuerCommand::Set(edit) => {
                 let (present, same_users) = (find(&client, &edit.name).await?, edit.options.same_users);
-                let issuer = edit.apply(present.clone())?;
-                // A node of an earlier release would not check this.
-                if !same_users {
-                    issuer.check_users_of(&present).map_err(Error::FailedPrecondition)?;
-                }
+                let issuer = edit.apply(present)?;
                 client.set_issuer(issuer, same_users).await?
             }
             IssuerCommand::Refresh(Named { name }) => client.refresh_issuer(&name).await?,

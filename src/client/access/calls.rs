@@ -1,6 +1,6 @@
 //! The right `call`, which allows single functions of a typed machine.
 //!
-//! [`Right`] is public and cannot gain a case. So such a grant has a number of its own, which earlier
+//! [`Right`] has no case for it in stored roles. So such a grant has a number of its own, which earlier
 //! releases refuse, and the function's name as its key.
 
 use super::{NAME_BYTES_MAX, Right, RoleGrant};

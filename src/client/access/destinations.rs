@@ -2,12 +2,10 @@
 
 use std::fmt;
 
-use super::v1::{DestinationOptions, Masking, OauthClient};
+use super::v1::{Masking, OauthClient};
 
 /// The headers whose values are credentials by their definition (RFC 9110, RFC 6265).
 pub const CREDENTIAL_HEADERS: [&str; 3] = ["authorization", "cookie", "proxy-authorization"];
-
-impl DestinationOptions {}
 
 impl Masking {
     /// Names the path of a destination's URL.

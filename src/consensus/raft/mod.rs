@@ -77,5 +77,3 @@ pub use output::{
     ApplyJob, GroupStatus, LogLoad, Output, PeerOut, ProposeError, Proposed, ReadError, ReadPoint, ReadReady,
     Role, RoleChange, SnapshotHead, SnapshotWanted,
 };
-
-// The former names, for programs that use them.

@@ -127,7 +127,7 @@ pub enum Act {
     #[prost(message, tag = "23")]
     Deliver(Delivery),
     /// Rolls the machine back, confirms an upgrade, or continues the work of either. From cluster version 8
-    /// on. Also has the operations of later versions, because this enum cannot gain variants.
+    /// on. Also has the operations of later versions.
     #[prost(message, tag = "24")]
     Version(VersionStep),
 }

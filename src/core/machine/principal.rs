@@ -1,6 +1,6 @@
 //! The caller of an operation or a query: its kind, name, roles and claims.
 //!
-//! `Operation` is released and cannot gain a field. So the text of a user, there and wherever a query takes
+//! Stored logs have no separate field for this. So the text of a user, there and wherever a query takes
 //! one, is either a plain name or, from cluster version 9 on, a packed principal: [`MARK`], a letter for the
 //! kind, and then the name, the roles and the claims, separated by control characters. Names have none.
 //!

@@ -1,7 +1,7 @@
 //! The host's part of a manager's write to a table: its conditions, and the changes that no guest library
 //! makes. So they work with every library. From cluster version 10 on.
 //!
-//! `Operation` is released and cannot gain a field. The command is therefore the guest's JSON, a zero byte,
+//! Stored logs have no separate field for this. The command is therefore the guest's JSON, a zero byte,
 //! and the [`EditTerms`]. No earlier command of a manager has that byte.
 
 use std::ops::ControlFlow;

@@ -39,5 +39,3 @@ const _: () = match option_env!("CXXFLAGS_aarch64_apple_darwin") {
     Some(flags) if matches!(flags.as_bytes(), b"-DHAVE_FULLFSYNC") => {}
     _ => panic!("a power failure could lose writes: set CXXFLAGS_aarch64_apple_darwin=-DHAVE_FULLFSYNC"),
 };
-
-// The former names of modules, for programs that use them.

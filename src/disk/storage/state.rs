@@ -281,6 +281,11 @@ impl StateDb {
         rows: Arc<PackedRows>,
         applied_state: &AppliedState,
     ) -> Result<(), Fault> {
+        // The log is cut at the index that a flush finds.
+        let index = applied_state.index;
+        let former = self.progress.lock().unflushed.get(&group).copied();
+        assert!(former <= Some(index), "the state of group {group} falls from index {former:?} to {index}");
+
         self.buffers.make_room(rows.size_bytes())?;
         let encoded = applied_state.encode();
         let head_row = PackedRows::new(std::iter::once((Table::Head, AppliedState::KEY, Some(&*encoded))));
@@ -295,10 +300,7 @@ impl StateDb {
         }
         self.buffers.push(&place, generation, [rows, Arc::new(head_row)]);
 
-        // The log is cut at the index that a flush finds here.
-        let (index, former) =
-            (applied_state.index, self.progress.lock().unflushed.insert(group, applied_state.index));
-        assert!(former <= Some(index), "the state of group {group} falls from index {former:?} to {index}");
+        self.progress.lock().unflushed.insert(group, applied_state.index);
         Ok(())
     }
 

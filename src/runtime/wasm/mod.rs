@@ -53,7 +53,6 @@ pub use host::{OPTIONAL_IMPORTS, OptionalImport};
 pub use instance::{Budget, GuestSettings};
 pub use module::{LoadError, LoadedComponent};
 
-// The former names, for programs that use them.
 pub use query::QueryPool;
 pub use validate::{Inspected, Limits, Look, Rejected, inspect, look};
 pub use wasi::ALLOWED as WASI_ALLOWED;

@@ -1,12 +1,10 @@
 //! Restores hooks, schedules, sites, reserved functions and the journals of grants.
 
-use bytes::Bytes;
-
 use super::plan::RestorePlan;
 use super::{BackupEndpoint, ImportStep};
 use crate::access::v1::ReservedFunctions;
 use crate::access::{ApplicationPart, Binding, BindingAction};
-use crate::catalog::JournalChange;
+use crate::catalog::{GrantJournal, JournalChange};
 use crate::error::Error;
 use crate::messages::backup::{Manifest, SavedRules};
 
@@ -33,29 +31,31 @@ impl RestorePlan<'_> {
         Ok(())
     }
 
-    /// Restores the machines' journals of grants under their new names, and returns those commands.
+    /// Restores the machines' journals of grants under their new names, and returns them.
     pub(super) async fn restore_grant_journals(
         &self,
         cluster: &impl BackupEndpoint,
-    ) -> Result<Vec<Bytes>, Error> {
-        let mut commands = Vec::new();
+    ) -> Result<Vec<GrantJournal>, Error> {
+        let mut journals = Vec::new();
         for record in self.backup.rules.iter().flat_map(|rules| &rules.roles) {
             let Some(JournalChange::Restore(mut journal)) = JournalChange::of_command(record) else {
                 continue;
             };
             match &self.options.machine {
-                Some((old, new)) if journal.machine == *old => journal.machine.clone_from(new),
+                Some((old, new)) if journal.machine == *old => journal.rename(new),
                 Some(_) => continue,
                 None => {}
             }
-            commands.push(JournalChange::Restore(journal).command());
+            journals.push(journal);
         }
 
-        for step in commands.chunks(STEP_ACTIONS_MAX) {
-            let rules = SavedRules { roles: step.to_vec(), ..SavedRules::default() };
+        for step in journals.chunks(STEP_ACTIONS_MAX) {
+            let roles =
+                step.iter().map(|journal| JournalChange::Restore(journal.clone()).command()).collect();
+            let rules = SavedRules { roles, ..SavedRules::default() };
             cluster.import(ImportStep::Rules(rules)).await?;
         }
-        Ok(commands)
+        Ok(journals)
     }
 
     /// Restores the bindings, and returns them. Warns of each whose place in the cluster is taken.

@@ -15,7 +15,7 @@ use crate::messages::backup::{Content, SavedMachine, SavedModule};
 /// A replica can compare only the hashes of its latest 2,048 batches.
 const CHECK_DISTANCE_MAX: u64 = 2_000;
 
-/// Further fields after the record of a machine that is restored. The released messages cannot gain any.
+/// Further fields after the record of a machine that is restored. They must not enter the catalog.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ResidentOptions {
     /// The digest of the corrected module. From cluster version 11 on.

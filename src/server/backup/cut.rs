@@ -47,7 +47,7 @@ pub(super) fn has_deleted(former_mark: u64, mark: u64) -> bool {
     former_mark.min(mark) > 0 && former_mark != mark
 }
 
-/// A further field of a stored manifest. [`Manifest`] is released, and cannot gain one.
+/// A further field of a stored manifest. Nodes neither send nor read it, so [`Manifest`] lacks it.
 #[derive(Clone, PartialEq, Message)]
 struct CutField {
     #[prost(message, optional, tag = "1000")]

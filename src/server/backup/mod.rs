@@ -85,7 +85,7 @@ pub(crate) const SMALL_STATE_BYTES_MAX: usize = 64 << 10;
 /// Receives the name of a machine or module, and a number of its bytes that were just copied.
 pub type OnProgress<'a> = &'a (dyn Fn(&str, u64) + Sync);
 
-/// A further field after the record of a machine that is restored. The released messages cannot gain one.
+/// A further field after the record of a machine that is restored. It must not enter the catalog.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(crate) struct SeenIds {
     /// The last id that other machines have received from it. The clock alone may not skip that far.

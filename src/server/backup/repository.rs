@@ -110,7 +110,7 @@ impl SegmentName {
     }
 }
 
-/// A further field of an archived segment. [`LogSegment`] is released, and cannot gain one.
+/// A further field of an archived segment. Nodes neither send nor read it, so [`LogSegment`] lacks it.
 #[derive(Clone, PartialEq, Message)]
 struct HashField {
     /// The machine's hash after the last entry.
@@ -169,8 +169,7 @@ impl Repository {
         Repository { objects, log_interval: LOG_INTERVAL, may_begin_plain: false }
     }
 
-    /// Has a schedule archive the log at another interval. [`Schedule`](super::Schedule) is
-    /// released, and cannot gain a field.
+    /// Has a schedule archive the log at another interval.
     #[doc(hidden)]
     pub fn with_log_interval(self, interval: Duration) -> Repository {
         Repository { log_interval: interval, ..self }

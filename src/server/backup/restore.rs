@@ -16,7 +16,7 @@ use super::selection::RestoreOptions;
 use super::{
     BackupEndpoint, FenceChange, ImportStep, OnProgress, PIECE_BYTES, SMALL_STATE_BYTES_MAX, describe,
 };
-use crate::access::{ApplicationChange, BindingAction, PartKind};
+use crate::access::{ApplicationChange, BindingAction, PartKind, RoleRecord};
 use crate::catalog::JournalChange;
 use crate::error::Error;
 use crate::id::ClusterVersion;
@@ -219,7 +219,9 @@ impl RestorePlan<'_> {
         match (rules, own_rules) {
             (Some(mut rules), None) => {
                 // Again, because the restored grants would otherwise count as new.
-                rules.roles.extend(journals);
+                let granted = granted_machines(&rules);
+                let journals = journals.into_iter().filter(|journal| granted.contains(&journal.machine));
+                rules.roles.extend(journals.map(|journal| JournalChange::Restore(journal).command()));
                 restored.users = rules.users.len();
                 cluster.import(ImportStep::Rules(rules)).await?;
             }
@@ -265,6 +267,13 @@ fn split_rules(manifest: &Manifest) -> (Option<SavedRules>, Vec<ApplicationChang
             && JournalChange::of_command(it).is_none()
     });
     (Some(rules).filter(|rules| *rules != SavedRules::default()), applications)
+}
+
+/// The machines that the grants of the roles name.
+fn granted_machines(rules: &SavedRules) -> HashSet<String> {
+    // The commands among the roles have other tags, and so decode without grants.
+    let roles = rules.roles.iter().filter_map(|record| RoleRecord::decode(&record[..]).ok());
+    roles.flat_map(|role| role.grants).map(|grant| grant.machine).collect()
 }
 
 /// Refuses data of a later version than the cluster's, which its replicas might apply in different ways.

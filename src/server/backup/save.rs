@@ -17,10 +17,11 @@ use super::repository::{Repository, chunks_of, manifest_object};
 use super::tails::{NeededEntries, TailWriter};
 use super::unsaved::Unsaved;
 use super::{BackupEndpoint, ExportStep, OnProgress, describe, describe_marked};
+use crate::catalog::JournalChange;
 use crate::error::Error;
 use crate::id::{ClusterVersion, Digest};
 use crate::messages::backup::{
-    Content, Cursor, Describe, Manifest, ReadMachine, SavedMachine, SavedModule, StepResponse,
+    Content, Cursor, Describe, Manifest, ReadMachine, SavedMachine, SavedModule, SavedRules, StepResponse,
 };
 use crate::time::{self, Clock};
 
@@ -180,7 +181,11 @@ pub(super) async fn wanted(
     if manifest.machines.is_empty() {
         return Err(Error::NotFound(format!("there is no machine {name:?}; see `statehouse machine list`")));
     }
-    Ok((Manifest { only: name.clone(), rules: None, destinations: Default::default(), ..manifest }, 0))
+
+    let is_own = |record: &bytes::Bytes| matches!(JournalChange::of_command(record), Some(JournalChange::Restore(it)) if it.machine == *name);
+    let journal = manifest.rules.take().and_then(|rules| rules.roles.into_iter().find(is_own));
+    let rules = journal.map(|journal| SavedRules { roles: vec![journal], ..SavedRules::default() });
+    Ok((Manifest { only: name.clone(), rules, destinations: Default::default(), ..manifest }, 0))
 }
 
 /// Copies states and components.

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use prost::{Enumeration, Message};
 
-use super::command::Command;
+use super::command::CatalogCommand;
 use super::placement::{Load, spread_voters};
 use super::record::{MachineRecord, RefusalCode, ReplicaGone, ReplicaRecord};
 use super::store::{ChangeError, Store, refuse};
@@ -213,7 +213,7 @@ pub(crate) enum BalanceChange {
 impl BalanceChange {
     /// The bytes of the command that makes this change.
     pub fn command(self) -> Bytes {
-        Command { balance: Some(self), ..Command::default() }.to_bytes()
+        CatalogCommand { balance: Some(self), ..CatalogCommand::default() }.to_bytes()
     }
 
     pub(super) fn apply(self, store: &mut Store) -> Result<Bytes, ChangeError> {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::access::row;
-use super::command::Command;
+use super::command::CatalogCommand;
 use super::keys;
 use super::record::RefusalCode;
 use super::store::{ChangeError, Store, refuse};
@@ -24,12 +24,12 @@ pub(crate) enum BanChange {
 impl BanChange {
     /// The bytes of the command that makes this change.
     pub fn command(self) -> Bytes {
-        Command { ban: Some(self), ..Command::default() }.to_bytes()
+        CatalogCommand { ban: Some(self), ..CatalogCommand::default() }.to_bytes()
     }
 
     /// Decodes a command. `None` if the bytes are something else.
     pub fn of_command(bytes: &[u8]) -> Option<BanChange> {
-        Command::decode(bytes).ok()?.ban
+        CatalogCommand::decode(bytes).ok()?.ban
     }
 
     pub(super) fn apply(self, store: &mut Store) -> Result<Bytes, ChangeError> {

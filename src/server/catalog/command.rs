@@ -14,7 +14,7 @@ use crate::messages::backup::ChangeFenceRequest;
 
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
-pub(super) struct Command {
+pub(super) struct CatalogCommand {
     #[prost(oneof = "Change", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     pub change: Option<Change>,
     /// This field and the next two are a [`RemoveModule`](super::RemoveModule).
@@ -45,7 +45,7 @@ pub(super) struct Command {
     pub journal: Option<JournalChange>,
 }
 
-impl Command {
+impl CatalogCommand {
     pub fn to_bytes(&self) -> Bytes {
         self.encode_to_vec().into()
     }
@@ -54,21 +54,23 @@ impl Command {
     /// of their logs must refuse it too.
     pub fn first_version(&self) -> ClusterVersion {
         match self {
-            Command { change: Some(_), .. } => ClusterVersion::FIRST,
-            Command { destination: Some(_), .. } => ClusterVersion::MESSAGES,
-            Command { ban: Some(_), .. } => ClusterVersion::ERASURE,
-            Command { balance: Some(BalanceChange::Departed(_)), .. } => ClusterVersion::SAFE_MOVES,
-            Command { balance: Some(BalanceChange::Prefer(_)), .. } => ClusterVersion::PREFERRED_ZONES,
-            Command { balance: Some(_), .. } => ClusterVersion::BALANCING,
-            Command { binding: Some(BindingAction::Assign(_)), .. } => ClusterVersion::SAFE_DEFAULTS,
-            Command { binding: Some(_), .. } => ClusterVersion::BINDINGS,
-            Command { issuer: Some(IssuerChange::SetAnonymousIn(_)), .. } => ClusterVersion::ENVIRONMENTS,
-            Command { issuer: Some(IssuerChange::SetRemoved(_)), .. } => ClusterVersion::TOKEN_RULES,
-            Command { issuer: Some(_), .. } => ClusterVersion::END_USERS,
-            Command { application: Some(_), .. } => ClusterVersion::ENVIRONMENTS,
-            Command { mirror: Some(_), .. } => ClusterVersion::STANDBYS,
-            Command { fence: Some(_), .. } => ClusterVersion::FENCES,
-            Command { journal: Some(_), .. } => ClusterVersion::SAFE_DEFAULTS,
+            CatalogCommand { change: Some(_), .. } => ClusterVersion::FIRST,
+            CatalogCommand { destination: Some(_), .. } => ClusterVersion::MESSAGES,
+            CatalogCommand { ban: Some(_), .. } => ClusterVersion::ERASURE,
+            CatalogCommand { balance: Some(BalanceChange::Departed(_)), .. } => ClusterVersion::SAFE_MOVES,
+            CatalogCommand { balance: Some(BalanceChange::Prefer(_)), .. } => ClusterVersion::PREFERRED_ZONES,
+            CatalogCommand { balance: Some(_), .. } => ClusterVersion::BALANCING,
+            CatalogCommand { binding: Some(BindingAction::Assign(_)), .. } => ClusterVersion::SAFE_DEFAULTS,
+            CatalogCommand { binding: Some(_), .. } => ClusterVersion::BINDINGS,
+            CatalogCommand { issuer: Some(IssuerChange::SetAnonymousIn(_)), .. } => {
+                ClusterVersion::ENVIRONMENTS
+            }
+            CatalogCommand { issuer: Some(IssuerChange::SetRemoved(_)), .. } => ClusterVersion::TOKEN_RULES,
+            CatalogCommand { issuer: Some(_), .. } => ClusterVersion::END_USERS,
+            CatalogCommand { application: Some(_), .. } => ClusterVersion::ENVIRONMENTS,
+            CatalogCommand { mirror: Some(_), .. } => ClusterVersion::STANDBYS,
+            CatalogCommand { fence: Some(_), .. } => ClusterVersion::FENCES,
+            CatalogCommand { journal: Some(_), .. } => ClusterVersion::SAFE_DEFAULTS,
             // The removal of modules.
             _ => ClusterVersion::ROLLBACKS,
         }
@@ -101,7 +103,7 @@ mod tests {
             (JournalChange::Revoke(Default::default()).command(), "920d00", 12),
         ] {
             assert_eq!(hex::encode(&command), bytes);
-            let decoded = Command::decode(command.clone()).unwrap();
+            let decoded = CatalogCommand::decode(command.clone()).unwrap();
             assert_eq!((decoded.to_bytes(), decoded.first_version()), (command, ClusterVersion(version)));
         }
         assert!(Succession::command(change_fence_request::Change::History(1)).starts_with(&[0xc2, 0x0c]));

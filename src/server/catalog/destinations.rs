@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 use reqwest::Url;
 
-use super::command::Command;
+use super::command::CatalogCommand;
 use super::keys;
 use super::record::RefusalCode;
 use super::store::{ChangeError, Store, refuse};
@@ -111,9 +111,6 @@ impl fmt::Debug for Header {
 }
 
 /// A change of the destinations. From [`ClusterVersion::MESSAGES`] on.
-///
-/// It is encoded as further fields of the catalog's command, because [`Change`](super::Change) is public and
-/// cannot gain a case.
 #[derive(Clone, PartialEq, Eq, prost::Oneof)]
 #[expect(clippy::large_enum_variant, reason = "destinations change rarely")]
 pub(crate) enum DestinationChange {
@@ -128,7 +125,7 @@ pub(crate) enum DestinationChange {
 impl DestinationChange {
     /// The bytes of the command that makes this change.
     pub fn command(self) -> Bytes {
-        Command { destination: Some(self), ..Command::default() }.to_bytes()
+        CatalogCommand { destination: Some(self), ..CatalogCommand::default() }.to_bytes()
     }
 
     pub(super) fn apply(self, store: &mut Store) -> Result<Bytes, ChangeError> {

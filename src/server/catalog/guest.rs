@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::command::Command;
+use super::command::CatalogCommand;
 use super::record::{Change, ModuleRecord, RefusalCode};
 use super::store::{ChangeError, Store, refuse};
 use super::{RemoveModule, access, applications, bindings, keys, machines, modules, nodes, succession};
@@ -70,22 +70,24 @@ fn execute(call_state: &mut CallState, context: Context, bytes: &Bytes) -> Resul
     store.migrate_index()?;
 
     let unknown = || refuse(RefusalCode::Malformed, "not a command of the catalog");
-    let Ok(command) = Command::decode(bytes.clone()) else { return unknown() };
+    let Ok(command) = CatalogCommand::decode(bytes.clone()) else { return unknown() };
     if store.version()? < command.first_version() {
         return unknown();
     }
 
     match command {
-        Command { change: Some(it), .. } => change(store, context, it),
-        Command { destination: Some(it), .. } => it.apply(store),
-        Command { ban: Some(it), .. } => it.apply(store),
-        Command { balance: Some(it), .. } => it.apply(store),
-        Command { binding: Some(it), .. } => bindings::change(store, context, it),
-        Command { issuer: Some(it), .. } => it.apply(store),
-        Command { application: Some(it), .. } => applications::change(store, it),
-        Command { mirror: Some(it), .. } => it.apply(store),
-        Command { fence: Some(ChangeFenceRequest { change: Some(it) }), .. } => succession::change(store, it),
-        Command { journal: Some(it), .. } => it.apply(store),
+        CatalogCommand { change: Some(it), .. } => change(store, context, it),
+        CatalogCommand { destination: Some(it), .. } => it.apply(store),
+        CatalogCommand { ban: Some(it), .. } => it.apply(store),
+        CatalogCommand { balance: Some(it), .. } => it.apply(store),
+        CatalogCommand { binding: Some(it), .. } => bindings::change(store, context, it),
+        CatalogCommand { issuer: Some(it), .. } => it.apply(store),
+        CatalogCommand { application: Some(it), .. } => applications::change(store, it),
+        CatalogCommand { mirror: Some(it), .. } => it.apply(store),
+        CatalogCommand { fence: Some(ChangeFenceRequest { change: Some(it) }), .. } => {
+            succession::change(store, it)
+        }
+        CatalogCommand { journal: Some(it), .. } => it.apply(store),
         other => RemoveModule::of(other).map_or_else(unknown, |it| it.apply(store, context.index)),
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::access::row;
-use super::command::Command;
+use super::command::CatalogCommand;
 use super::keys;
 use super::record::RefusalCode;
 use super::store::{ChangeError, Store, refuse};
@@ -59,12 +59,12 @@ pub(crate) struct KeyChange {
 impl IssuerChange {
     /// The bytes of the command that makes this change.
     pub fn command(self) -> Bytes {
-        Command { issuer: Some(self), ..Command::default() }.to_bytes()
+        CatalogCommand { issuer: Some(self), ..CatalogCommand::default() }.to_bytes()
     }
 
     /// Decodes a command. `None` if the bytes are something else.
     pub fn of_command(bytes: &[u8]) -> Option<IssuerChange> {
-        Command::decode(bytes).ok()?.issuer
+        CatalogCommand::decode(bytes).ok()?.issuer
     }
 
     pub(super) fn apply(self, store: &mut Store) -> Result<Bytes, ChangeError> {

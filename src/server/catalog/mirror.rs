@@ -9,7 +9,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::access::row;
-use super::command::Command;
+use super::command::CatalogCommand;
 use super::record::RefusalCode;
 use super::store::{ChangeError, Store, refuse};
 use super::{BanChange, Destination, IssuerChange, JournalChange, keys};
@@ -64,7 +64,7 @@ pub(crate) struct Mirror {
 impl Mirror {
     /// The bytes of the command that makes this change.
     pub fn command(self) -> Bytes {
-        Command { mirror: Some(self), ..Command::default() }.to_bytes()
+        CatalogCommand { mirror: Some(self), ..CatalogCommand::default() }.to_bytes()
     }
 
     pub(super) fn apply(self, store: &mut Store) -> Result<Bytes, ChangeError> {

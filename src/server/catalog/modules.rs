@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use prost::{Enumeration, Message};
 
-use super::command::Command;
+use super::command::CatalogCommand;
 use super::keys;
 use super::store::{ChangeError, Store};
 use crate::id::{ClusterVersion, Digest, Index};
@@ -55,17 +55,17 @@ impl RemoveModule {
         modules: impl IntoIterator<Item = Digest>,
         marked_at: Index,
     ) -> Bytes {
-        Command {
+        CatalogCommand {
             removed_modules: modules.into_iter().map(|module| module.0.to_vec()).collect(),
             removal_step: step as i32,
             removal_marked_at: marked_at.0,
-            ..Command::default()
+            ..CatalogCommand::default()
         }
         .to_bytes()
     }
 
     /// The removal in a command, if it has a valid one.
-    pub(super) fn of(command: Command) -> Option<RemoveModule> {
+    pub(super) fn of(command: CatalogCommand) -> Option<RemoveModule> {
         let step = RemovalStep::try_from(command.removal_step).ok()?;
         let removal =
             RemoveModule { digests: command.removed_modules, step, marked_at: command.removal_marked_at };

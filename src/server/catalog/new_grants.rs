@@ -11,7 +11,7 @@ use bytes::Bytes;
 use prost::{Message, Oneof};
 
 use super::access::row;
-use super::command::Command;
+use super::command::CatalogCommand;
 use super::store::{ChangeError, Store};
 use super::{issuers, keys};
 use crate::access::{RoleGrant, RoleRecord, Settings};
@@ -67,12 +67,12 @@ pub(crate) enum JournalChange {
 impl JournalChange {
     /// The bytes of the command that makes this change.
     pub fn command(self) -> Bytes {
-        Command { journal: Some(self), ..Command::default() }.to_bytes()
+        CatalogCommand { journal: Some(self), ..CatalogCommand::default() }.to_bytes()
     }
 
     /// Decodes a command. `None` if the bytes are something else.
     pub fn of_command(bytes: &[u8]) -> Option<JournalChange> {
-        Command::decode(bytes).ok()?.journal
+        CatalogCommand::decode(bytes).ok()?.journal
     }
 
     pub(super) fn apply(self, store: &mut Store) -> Result<Bytes, ChangeError> {
@@ -103,6 +103,14 @@ impl GrantJournal {
             Ok(ControlFlow::Continue(()))
         })?;
         Ok(journals)
+    }
+
+    /// Gives the journal to a copy of its machine. The grants stay those of the original.
+    pub fn rename(&mut self, machine: &str) {
+        if self.machine != machine {
+            self.machine = machine.into();
+            self.events.retain(|event| event.gained.is_none());
+        }
     }
 
     /// The keys and values of the rows that store this journal.
@@ -162,13 +170,16 @@ pub(super) fn note_switch(store: &mut Store, machine: &str, module: &[u8]) -> Re
     }
 
     let events = events(store, machine)?;
-    let mut switches = events.iter().rev().filter(|event| event.gained.is_none());
-    if let Some(oldest_kept) = switches.nth(SWITCHES_MAX - 2) {
-        let end = journal_key(machine, oldest_kept.number);
-        store.call_state.delete_span(&journal_key(machine, 0), Some(&end))?;
-    }
-
     let number = events.last().map_or(0, |event| event.number + 1);
+
+    // A rollback to a module that the journal lacks undoes all of it. So the switches before the last one
+    // that precedes a grant tell nothing.
+    let switches = || events.iter().rev().filter(|event| event.gained.is_none()).map(|event| event.number);
+    let first_grant = events.iter().find(|event| event.gained.is_some());
+    let first_needed = first_grant.map_or(Some(number), |grant| switches().find(|it| *it < grant.number));
+    let first_kept = first_needed.max(switches().nth(SWITCHES_MAX - 2)).unwrap_or(0);
+    store.call_state.delete_span(&journal_key(machine, 0), Some(&journal_key(machine, first_kept)))?;
+
     put(store, machine, JournalEvent { number, module: module.to_vec(), gained: None })
 }
 

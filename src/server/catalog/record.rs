@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::command::Command;
+use super::command::CatalogCommand;
 use crate::access;
 use crate::error::{Fault, REPAIR};
 use crate::id::{Digest, GroupId, NodeId, ReplicaId};
@@ -299,7 +299,7 @@ pub struct ReplicaGone {
 impl Change {
     /// The bytes of the command that makes this change.
     pub fn command(self) -> Bytes {
-        Command { change: Some(self), ..Command::default() }.to_bytes()
+        CatalogCommand { change: Some(self), ..CatalogCommand::default() }.to_bytes()
     }
 }
 

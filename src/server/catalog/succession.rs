@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::command::Command;
+use super::command::CatalogCommand;
 use super::keys;
 use super::store::{ChangeError, Store};
 use crate::messages::backup::{ChangeFenceRequest, Fence};
@@ -25,7 +25,11 @@ pub(crate) struct Succession {
 impl Succession {
     /// The bytes of the command that makes a change.
     pub fn command(change: FenceChange) -> Bytes {
-        Command { fence: Some(ChangeFenceRequest { change: Some(change) }), ..Command::default() }.to_bytes()
+        CatalogCommand {
+            fence: Some(ChangeFenceRequest { change: Some(change) }),
+            ..CatalogCommand::default()
+        }
+        .to_bytes()
     }
 }
 

@@ -34,15 +34,11 @@ pub mod watcher;
 #[cfg(test)]
 mod tests;
 
-// The former names of modules, for programs that use them.
-
 pub use self::budget::Budget;
 pub use self::hub::{Bounds, Hub};
 pub(crate) use self::matcher::Matcher;
 pub use self::watcher::{HistoryView, Step, Watcher};
 pub use crate::messages::watch_filter::{KeySpan, Selection};
-
-// The former names, for programs that use them.
 
 use crate::id::Revision;
 use crate::machine::event::Event;

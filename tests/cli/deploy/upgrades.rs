@@ -126,9 +126,15 @@ fn a_rollback_revokes_the_same_grants_after_a_restore_and_a_promotion() {
     node.run(["backup", &archive]).ok();
     wait_current(&standby);
 
+    // The rollback of a copy leaves the grants of the original.
+    let alone = checkout.path("alone").display().to_string();
+    node.run(["backup", &alone, "--machine", "shop"]).ok();
+    node.run(["restore", &alone, "--machine", "shop", "--as", "twin"]).ok();
+    run(&node, "machine rollback twin").ok();
+
     run(&node, "machine delete shop --yes").ok();
+    node.run(["restore", &alone, "--machine", "shop"]).ok();
     let copy = checkout.path("copy").display().to_string();
-    node.run(["restore", &archive, "--machine", "shop"]).ok();
     node.run(["backup", &copy]).ok();
     wait_current(&standby);
     node.kill();

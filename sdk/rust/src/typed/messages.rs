@@ -35,7 +35,7 @@ impl RemoteCall {
     }
 }
 
-/// A machine that has a task or calls one of these methods needs cluster version 8.
+/// A machine that has a task or calls one of these methods imports `messages`.
 impl<E> Context<'_, E> {
     /// Sets a timer that makes `call` after a delay, and returns its id.
     ///
@@ -123,7 +123,7 @@ impl<E> Context<'_, E> {
     }
 
     /// Sends an HTTP request below a destination, and returns its id. It is repeated until it gets a final
-    /// response, is cancelled, or reaches its deadline. Then `reply` is called. Needs cluster version 10.
+    /// response, is cancelled, or reaches its deadline. Then `reply` is called.
     ///
     /// # Errors
     /// Any [`SendFailure`]. A request that its destination does not allow ends as `Denied` instead.

@@ -1,6 +1,6 @@
 //! Reads and writes [`Operation::idempotency_key`], which has five forms.
 //!
-//! `Operation` is released and cannot gain a field. So the field is either a client's key, or a text that is
+//! Stored logs have no separate field for this. So the field is either a client's key, or a text that is
 //! longer than any such key: a fingerprint in hexadecimal, spaces, `:` and the rest.
 //!
 //! | form | text | cluster version |

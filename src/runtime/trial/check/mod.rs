@@ -67,5 +67,3 @@ pub use certificate::{Certificate, Comparison, Cost, Spread, Tally, certify};
 
 pub use difference::Difference;
 pub use generate::{Rng, generate};
-
-// The former names, for programs that use them.

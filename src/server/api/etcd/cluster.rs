@@ -108,8 +108,7 @@ fn is_peer_url(url: &str) -> bool {
 }
 
 fn as_etcd_has_it(member: MemberInfo) -> pb::Member {
-    // A node of the first release advertises the address that it listens on, even if that is unspecified
-    // (0.0.0.0).
+    // Until a node starts again, its stored record may have an unspecified address, such as 0.0.0.0.
     let is_of_use = |address: &&str| !address.is_empty() && !is_unspecified(address);
     let url = |address: &str| match address.contains("://") {
         true => address.to_owned(),

@@ -5,7 +5,7 @@
 //! strings, bytes in base64, empty fields left out.
 //!
 //! Promises: etcd's paths, shapes, codes and HTTP statuses. Must never interpret a request: that is left to
-//! the gRPC services. `api::sites` checks the origin and the host of a request before it gets here.
+//! the gRPC services. `api::origins` checks the origin and the host of a request before it gets here.
 //!
 //! # Layout
 //! - `paths`: maps paths to methods; `convert`: messages to JSON and back; `health`: version and health

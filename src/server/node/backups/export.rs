@@ -82,7 +82,7 @@ impl Backups {
             label: record.label.clone(),
             component: None,
         });
-        // `SavedRules` cannot gain a field, so the commands that restore these follow the roles.
+        // In the format of backups, the commands that restore these follow the roles.
         let issuers = catalog.issuers.values().map(|issuer| IssuerChange::Set(issuer.as_ref().clone()));
         // A cluster without users and roles must count as empty, so that a restore can add them.
         let has_rules = !catalog.rules.users.is_empty() || !catalog.rules.roles.is_empty();

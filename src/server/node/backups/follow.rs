@@ -576,8 +576,8 @@ impl<'a> Follower<'a> {
         let command = mirror.command();
         if command.len() > RULES_BYTES_MAX {
             return Err(Error::TooLarge(format!(
-                "the users, roles, bindings and destinations of the backup {} have {} bytes, and a standby's \
-                 limit is {RULES_BYTES_MAX}: remove some in the first cluster",
+                "the users, roles, bindings, destinations and records of upgrades of the backup {} have {} \
+ bytes, and a standby's limit is {RULES_BYTES_MAX}: remove some in the first cluster",
                 backup.id(),
                 command.len()
             )));

@@ -41,16 +41,46 @@ impl ClusterMembership {
             return self.raise_version(Requester::NONE, ClusterVersion::NEWEST).await;
         }
 
-        if catalog.version() < ClusterVersion::OLDEST {
-            self.raise_version(Requester::NONE, ClusterVersion::OLDEST).await?;
-            let (from, to) = (catalog.version(), ClusterVersion::OLDEST);
-            tracing::info!(%from, %to, "the cluster's version has risen: its former release cannot open the \
-                data any more");
-        }
+        self.rise_to_oldest().await?;
 
         if catalog.nodes.get(&self.id).is_none_or(|own| own.version != env!("CARGO_PKG_VERSION")) {
             let directory = self.directory.clone();
             background::blocking("beginning the hold", move || directory.remove_hold()).await??;
+        }
+        Ok(())
+    }
+
+    /// Raises a cluster below the oldest version to that version, once no node of an earlier release runs.
+    async fn rise_to_oldest(&self) -> Result<(), Error> {
+        let mut has_warned = false;
+        while self.catalog.load().version() < ClusterVersion::OLDEST {
+            self.lifecycle.check_alive()?;
+            // Such a node holds the version for its own way back, or shares the cluster with still older
+            // ones.
+            let peers = self.context.net.as_ref().map(|net| net.counters().peers).unwrap_or_default();
+            if peers.iter().any(|peer| peer.connected && peer.newest_version < ClusterVersion::NEWEST) {
+                if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(version = %self.catalog.load().version(), "the cluster is too old for a \
+                        rolling upgrade, so this node waits: run `statehouse cluster finalize` with the \
+                        other nodes' release, or stop them too and start them with this one");
+                }
+                tokio::time::sleep(LOOK_INTERVAL).await;
+                continue;
+            }
+
+            match self.raise_version(Requester::NONE, ClusterVersion::OLDEST).await {
+                Ok(()) => {
+                    tracing::info!(version = %ClusterVersion::OLDEST, "the cluster's version has risen: \
+                        releases that lack it cannot open the data any more")
+                }
+                // A repetition does no harm.
+                Err(Error::Unavailable(_) | Error::NotLeader { .. } | Error::Unknown(_))
+                    if !*self.lifecycle.stopping.borrow() =>
+                {
+                    tokio::time::sleep(LOOK_INTERVAL).await
+                }
+                Err(why) => return Err(why),
+            }
         }
         Ok(())
     }

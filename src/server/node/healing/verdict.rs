@@ -163,8 +163,7 @@ impl Healer {
         let has_version = self.catalog.load().version() >= ClusterVersion::CHECKED_COPIES;
         if let bytes @ 1.. = self.context.state.bytes_missing_for_salvage(skipped, old_files(has_version))? {
             let bytes = HumanBytes(bytes);
-            let less = if has_version { "" } else { ". It needs less after `statehouse cluster finalize`" };
-            return Ok(Some(format!("the node heals once {bytes} more are free on its disk{less}")));
+            return Ok(Some(format!("the node heals once {bytes} more are free on its disk")));
         }
         let wait = "the node restarts and heals once the other nodes can do without it";
         Ok((!self.router.is_dispensable()).then(|| wait.into()))

@@ -251,6 +251,11 @@ impl Modules {
     pub fn sweep(&self, deleted: &BTreeSet<Digest>) -> Result<(), Error> {
         let mut known = self.known.lock();
         let catalog = self.catalog.load_full();
+        // A damaged catalog counts as empty until it is healed, and would name no module.
+        if catalog.nodes.is_empty() || self.catalog.replica.is_damaged() {
+            return Ok(());
+        }
+
         let known = match &mut *known {
             Some(known) => known,
             none => none.insert(self.module_cache.stored()?),

@@ -23,7 +23,7 @@ pub struct LoadReport {
     pub unfit: Vec<u64>,
     #[prost(bool, tag = "6")]
     pub is_disk_low: bool,
-    /// The nodes that this one reaches. Release 0.3.0 names none.
+    /// The nodes that this one reaches.
     #[prost(uint64, repeated, tag = "7")]
     pub reached: Vec<u64>,
     /// Whether its disk is too slow to lead.

@@ -29,7 +29,7 @@ pub struct CallsAnswer {
     pub queries: Vec<FunctionCounts>,
     #[prost(message, optional, tag = "4")]
     pub heaviest: Option<ListHeaviestUsersResponse>,
-    /// With the figures; earlier releases do not send it.
+    /// With the figures.
     #[prost(double, optional, tag = "5")]
     pub core_share: Option<f64>,
 }

@@ -138,67 +138,64 @@ pub enum RpcMethod {
     /// Take a step of a restore.
     #[prost(message, tag = "20")]
     Import(ImportRequest),
-    /// Read the outbox of a machine that the receiver leads. From cluster version 8 on.
+    /// Read the outbox of a machine that the receiver leads.
     #[prost(message, tag = "21")]
     Outbox(OutboxQuery),
-    /// Take part in the deletion of modules. From cluster version 8 on.
+    /// Take part in the deletion of modules.
     #[prost(message, tag = "25")]
     SurveyModules(ModuleSurvey),
-    /// Read a machine's upgrades from the receiver's replica. From cluster version 8 on.
+    /// Read a machine's upgrades from the receiver's replica.
     #[prost(message, tag = "22")]
     Versions(VersionsQuery),
-    /// Record a replay file from the receiver's replica. From cluster version 8 on.
+    /// Record a replay file from the receiver's replica.
     #[prost(message, tag = "23")]
     Replay(ReplayQuery),
-    /// Take a step of a rehearsal on the receiver's replica. From cluster version 8 on.
+    /// Take a step of a rehearsal on the receiver's replica.
     #[prost(message, tag = "24")]
     Rehearsal(RehearsalCall),
-    /// Report the machines that the receiver leads, for the balancer. From cluster version 8 on.
+    /// Report the machines that the receiver leads, for the balancer.
     #[prost(message, tag = "26")]
     Load(()),
-    /// Transfer those of these leaderships whose targets have caught up. From cluster version 8 on.
+    /// Transfer those of these leaderships whose targets have caught up.
     #[prost(message, tag = "27")]
     Transfers(Transfers),
-    /// Report the leaders that the receiver's balancer has just moved. From cluster version 8 on.
+    /// Report the leaders that the receiver's balancer has just moved.
     #[prost(message, tag = "28")]
     LeaderMoves(()),
-    /// Return the stored outcome for an operation's number or key, or `Done`. From cluster version 9 on.
+    /// Return the stored outcome for an operation's number or key, or `Done`.
     #[prost(message, tag = "29")]
     StoredOutcome(Propose),
-    /// Read the accounts that machines keep of their messages. From cluster version 9 on.
+    /// Read the accounts that machines keep of their messages.
     #[prost(message, tag = "40")]
     Accounts(AccountsQuery),
-    /// Read tables from the receiver's replica, or from its snapshot. From cluster version 9 on.
+    /// Read tables from the receiver's replica, or from its snapshot.
     #[prost(message, tag = "41")]
     Tables(Box<TablesCall>),
-    /// Return the next round of a stream of live queries. From cluster version 9 on.
+    /// Return the next round of a stream of live queries.
     #[prost(message, tag = "43")]
     Live(Box<LivePoll>),
-    /// Read the log or the figures of the calls at the receiver's replica. From cluster version 9 on.
+    /// Read the log or the figures of the calls at the receiver's replica.
     #[prost(message, tag = "45")]
     Calls(Box<CallsQuery>),
-    /// Confirm that the receiver's logs end at these indexes. Releases up to 0.4.0 refuse the request.
+    /// Confirm that the receiver's logs end at these indexes.
     #[prost(message, tag = "46")]
     ConfirmLogEnds(LogEnds),
-    /// Report the clock, the disk and the links. For nodes that support cluster version 10, as are the next
-    /// two.
+    /// Report the clock, the disk and the links.
     #[prost(message, tag = "47")]
     Vitals(()),
     /// Check the checksums of this group's replica.
     #[prost(uint64, tag = "48")]
     Scrub(u64),
-    /// Pin the state of a replica for a damaged one, or read its rows. For nodes that support cluster version
-    /// 11.
+    /// Pin the state of a replica for a damaged one, or read its rows.
     #[prost(message, tag = "51")]
     Repair(Box<RepairQuery>),
     /// Describe a rewind of this group's machine.
     #[prost(uint64, tag = "49")]
     PreviewRewind(u64),
-    /// Return the hash that the receiver's replica had at this index, or its latest if it lags. Releases up
-    /// to 0.4.0 refuse the request.
+    /// Return the hash that the receiver's replica had at this index, or its latest if it lags.
     #[prost(message, tag = "50")]
     VoteOnHash(LogPosition),
-    /// Take the vote from a replica in a tie. From cluster version 11 on.
+    /// Take the vote from a replica in a tie.
     #[prost(message, tag = "60")]
     Discard(Discard),
 }
@@ -399,7 +396,7 @@ pub struct SnapshotOffer {
     /// Whether it replaces the state of a replica whose log is good.
     #[prost(bool, tag = "10")]
     pub reseed: bool,
-    /// The room for its file and its rows. Releases up to 0.5.0 neither send nor check it.
+    /// The room for its file and its rows.
     #[prost(uint64, tag = "11")]
     pub needed_bytes: u64,
 }

@@ -43,10 +43,9 @@ pub struct RehearsalOrder {
     /// Whether to go on with new commands.
     #[prost(bool, tag = "4")]
     pub follow: bool,
-    /// Recent queries of all replicas. Release 0.3.0 ignores them.
+    /// Recent queries of all replicas.
     #[prost(message, repeated, tag = "5")]
     pub queries: Vec<QuerySample>,
-    /// Release 0.4.0 ignores them, so its report lacks their results.
     #[prost(string, repeated, tag = "6")]
     pub invariants: Vec<String>,
 }

@@ -24,22 +24,20 @@ pub struct VersionsQuery {
     /// Count the keys that differ from the kept state, and list this many of them.
     #[prost(uint32, optional, tag = "4")]
     pub keys_max: Option<u32>,
-    /// Count the effects of this step. Release 0.3.0 ignores it.
+    /// Count the effects of this step.
     #[prost(enumeration = "EffectsOf", tag = "5")]
     pub effects_of: i32,
-    /// Fail if the previous module cannot read the machine's rows. Release 0.3.0 ignores it.
+    /// Fail if the previous module cannot read the machine's rows.
     #[prost(bool, tag = "6")]
     pub checks_rows: bool,
-    /// Fail if an upgrade to this module would make rows unreadable. Release 0.3.0 ignores it.
+    /// Fail if an upgrade to this module would make rows unreadable.
     #[prost(string, optional, tag = "7")]
     pub next_module: Option<String>,
-    /// Release 0.3.0 ignores it, and its answer has no `data`.
     #[prost(message, optional, boxed, tag = "8")]
     pub data: Option<Box<DataQuery>>,
-    /// Only for the leader. From cluster version 10 on.
+    /// Only for the leader.
     #[prost(message, optional, boxed, tag = "9")]
     pub build: Option<Box<BuildQuery>>,
-    /// Releases up to 0.5.0 ignore it, and their answer has no `handover`.
     #[prost(message, optional, boxed, tag = "10")]
     pub handover: Option<Box<HandoverQuery>>,
     /// A replica that waits for a corrected module answers too, from the state that it has.
@@ -205,7 +203,7 @@ pub struct VersionsAnswer {
     pub lost_keys: Option<LostKeys>,
     #[prost(message, optional, boxed, tag = "4")]
     pub effects: Option<Box<LocalEffects>>,
-    /// Whether any table has had a version above 1. Release 0.3.0 does not say.
+    /// Whether any table has had a version above 1.
     #[prost(bool, tag = "5")]
     pub has_table_versions: bool,
     #[prost(message, optional, boxed, tag = "6")]

@@ -32,7 +32,7 @@ pub struct WatchPoll {
     /// How long to wait for events, in milliseconds.
     #[prost(uint64, tag = "8")]
     pub wait_ms: u64,
-    /// The id that the machine must have. Releases up to 0.3.0 neither send nor check it.
+    /// The id that the machine must have.
     #[prost(string, tag = "9")]
     pub machine_id: String,
 }
