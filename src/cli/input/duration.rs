@@ -65,7 +65,8 @@ pub fn milliseconds(text: &str) -> Result<u64, String> {
         // A fraction that is too fine gives the same error.
         Err(humantime::DurationError::NumberOverflow) if !text.contains('.') => Ok(u64::MAX),
         _ => Err(format!(
-            "{text:?} is not a time in whole milliseconds: write it as 500ms, 10s, 1m30s, 2h or 30d"
+            "{text:?} is not a time: write it as 500ms, 1.5s, 1m30s, 2h or 30d, with no part of a \
+             millisecond"
         )),
     }
 }

@@ -182,7 +182,10 @@ pub(super) async fn wanted(
         return Err(Error::NotFound(format!("there is no machine {name:?}; see `statehouse machine list`")));
     }
 
-    let is_own = |record: &bytes::Bytes| matches!(JournalChange::of_command(record), Some(JournalChange::Restore(it)) if it.machine == *name);
+    let is_own = |record: &Bytes| match JournalChange::of_command(record) {
+        Some(JournalChange::Restore(journal)) => journal.machine == *name,
+        _ => false,
+    };
     let journal = manifest.rules.take().and_then(|rules| rules.roles.into_iter().find(is_own));
     let rules = journal.map(|journal| SavedRules { roles: vec![journal], ..SavedRules::default() });
     Ok((Manifest { only: name.clone(), rules, destinations: Default::default(), ..manifest }, 0))

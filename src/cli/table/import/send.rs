@@ -26,7 +26,7 @@ use crate::messages::tables::{ExpectedRow, WriteRequest, WriteResponse};
 const BATCH_BYTES_MAX: usize = 512 << 10;
 /// A row is left out after this many conflicts, even if its value is the expected one after each.
 const CONFLICTS_MAX: u32 = 5;
-const CONFLICT: &str = "somebody else has written or deleted the row with this key";
+const CONFLICT: &str = "the table's row with this key differs from the file's, or was changed meanwhile";
 
 struct BatchSender<'a> {
     global: &'a Global,

@@ -14,7 +14,9 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use prost::DecodeError;
 use prost::encoding::{DecodeContext, decode_key, decode_varint, skip_field};
-use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
+use prost_reflect::{
+    DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions,
+};
 use serde_json::Value;
 use tokio::sync::oneshot;
 use tonic::Status;
@@ -134,6 +136,27 @@ fn spelled_twice(value: &Value) -> Option<&str> {
     }
 }
 
+/// Finds a name that a compare in `value` has for its result or its target, and that `pool` lacks.
+fn unknown_in_compare<'a>(value: &'a Value, pool: &DescriptorPool) -> Option<&'a str> {
+    let unknown = |compare: &'a Value, field: &str, ty: &str| {
+        let name = compare[field].as_str()?;
+        let values = pool.get_enum_by_name(&format!("etcdserverpb.Compare.{ty}"))?;
+        values.get_value_by_name(name).is_none().then_some(name)
+    };
+    match value {
+        Value::Array(elements) => elements.iter().find_map(|element| unknown_in_compare(element, pool)),
+        Value::Object(entries) => {
+            let mut compares = value["compare"].as_array().into_iter().flatten();
+            compares
+                .find_map(|it| {
+                    unknown(it, "result", "CompareResult").or_else(|| unknown(it, "target", "CompareTarget"))
+                })
+                .or_else(|| entries.values().find_map(|member| unknown_in_compare(member, pool)))
+        }
+        _ => None,
+    }
+}
+
 /// The JSON spelling of a field's name.
 fn camel(name: &str) -> String {
     let mut words = name.split('_');
@@ -195,6 +218,10 @@ impl Messages {
         // prost-reflect would keep the last value in silence, and so could drop a transaction's conditions.
         if let Some(field) = document.repeated.as_deref().or_else(|| spelled_twice(&document.value)) {
             return Err(Status::invalid_argument(format!("proto: duplicate field {field:?}")));
+        }
+        // An unknown name would count as the first one, and so could let a transaction write.
+        if let Some(name) = unknown_in_compare(&document.value, self.descriptor.parent_pool()) {
+            return Err(Status::invalid_argument(format!("unknown target or result in a compare: {name:?}")));
         }
         drop(document);
 

@@ -323,6 +323,17 @@ async fn a_field_that_is_there_twice_is_refused_at_any_depth_and_in_any_spelling
 }
 
 #[test]
+fn a_misspelled_name_in_a_compare_is_refused_at_any_depth() {
+    for json in [
+        r#"{"compare":[{"key":"aw==","result":"GRATER"}]}"#,
+        r#"{"success":[{"request_txn":{"compare":[{"key":"aw==","target":"VALEU"}]}}]}"#,
+    ] {
+        let refused = Messages::of_whole(descriptor("etcdserverpb.TxnRequest"), json.as_bytes()).next_whole();
+        assert!(refused.expect_err(json).message().contains("unknown target or result"));
+    }
+}
+
+#[test]
 fn odd_numbers_and_names_are_taken_as_etcd_takes_them() {
     let json = r#"{"key":"aw==","limit":1e3,"revision":"2","sort_order":"NOPE","sort_target":"MOD"}"#;
     let expected = RangeRequest {
