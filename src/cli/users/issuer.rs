@@ -200,7 +200,11 @@ impl IssuerCommand {
             }
             IssuerCommand::Set(edit) => {
                 let (present, same_users) = (find(&client, &edit.name).await?, edit.options.same_users);
-                let issuer = edit.apply(present)?;
+                let issuer = edit.apply(present.clone())?;
+                // The node checks this only after it has fetched the keys, whose error would hide the reason.
+                if !same_users {
+                    issuer.check_users_of(&present).map_err(Error::FailedPrecondition)?;
+                }
                 client.set_issuer(issuer, same_users).await?
             }
             IssuerCommand::Refresh(Named { name }) => client.refresh_issuer(&name).await?,

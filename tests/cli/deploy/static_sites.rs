@@ -66,13 +66,14 @@ fn a_site_has_its_own_page_for_404_its_slashes_and_its_types() {
 }
 
 #[test]
-fn a_site_that_was_deployed_with_both_pages_keeps_its_fallback() {
+fn a_site_that_has_both_pages_loses_a_fallback_that_leaves_the_file() {
     let node = Node::temporary(&PUBLIC);
     let checkout = site("fallback = 'index.html'", &[("index.html", "home"), ("404.html", "missing")]);
     checkout.deploy(&node, "").ok();
     checkout.edit("fallback = 'index.html'", "");
-    assert_has(&checkout.deploy(&node, "").stderr, &["fallback = false"]);
-    assert_eq!(["/lots/7", "/a.js"].map(|path| get(&node, path, &[]).text().to_owned()), ["home", "missing"]);
+    assert_eq!(get(&node, "/lots/7", &[]).text(), "home");
+    assert_has(checkout.deploy(&node, "").ok(), &["new `fallback`"]);
+    assert_eq!(get(&node, "/lots/7", &[]).text(), "missing");
 }
 
 #[test]

@@ -112,6 +112,16 @@ fn another_version_is_turned_away_with_both_numbers() {
 }
 
 #[test]
+fn a_release_that_is_too_old_learns_the_way_forward() {
+    run(async {
+        let (_, two) = start(config(TWO)).await;
+        let (answer, closed) = send_raw(&two, hello(|hello| hello.newest_version = 10)).await;
+        let parts = ["too old for a rolling upgrade", "up to 10", "cluster finalize", "stop all nodes"];
+        assert!(closed && parts.iter().all(|part| contains(&answer, part)), "{answer:?}");
+    });
+}
+
+#[test]
 fn garbage_closes_its_own_connection_and_nothing_else() {
     run(async {
         let [(_, one), (host, two)] = pair(config(ONE), config(TWO)).await;
@@ -144,7 +154,8 @@ fn garbage_closes_its_own_connection_and_nothing_else() {
             let (_, closed) = send_raw(&two, bytes).await;
             assert!(closed, "the connection is still open after {label}");
         }
-        assert_eq!(two.counters().greetings_refused, 6);
+        // A connection that has timed out is closed before it is counted.
+        until("six greetings are refused", || (two.counters().greetings_refused == 6).then_some(())).await;
         one.send(vec![numbered(TWO, 1, 8)]);
         assert_eq!(number_of(&host.wait_for_messages(1).await[0].2), 8);
         assert_eq!(peer(&one, TWO).connects, 1, "the valid connection was closed");
