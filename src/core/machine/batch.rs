@@ -85,7 +85,7 @@ pub enum Act {
     /// Grants a lease to a client. [`granted`](Operation::granted) reads its id from the outcome.
     #[prost(message, tag = "6")]
     Grant(Grant),
-    /// Renews leases for clients. The outcome is a [`Renewed`].
+    /// Renews leases for clients. The outcome is a [`RenewOutcome`].
     #[prost(message, tag = "7")]
     Renew(Renew),
     /// Ends a lease for a client. The outcome has no answer.

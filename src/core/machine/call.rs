@@ -327,7 +327,7 @@ impl CallState {
         self.0.log_lines.clear();
     }
 
-    /// Undoes everything since [`begin`](Frame::begin). Log lines stay.
+    /// Undoes everything since [`begin`](CallState::begin). Log lines stay.
     pub fn rollback(&mut self) {
         self.0.overlay.rollback();
         self.0.events.rollback();

@@ -31,14 +31,14 @@ pub struct Settings {
     /// Bytes of events that are kept.
     #[prost(uint64, optional, tag = "6")]
     pub history_bytes: Option<u64>,
-    /// The most commands of clients a second. From [`ClusterVersion::LIMITS`] on.
+    /// The most commands of clients a second.
     #[prost(uint64, optional, tag = "7")]
     pub command_rate: Option<u64>,
-    /// The most watches that a node serves of its replica. From [`ClusterVersion::LIMITS`] on.
+    /// The most watches that a node serves of its replica.
     #[prost(uint64, optional, tag = "8")]
     pub watches_max: Option<u64>,
-    /// The most bytes of keys and values in the map of a stored machine. From [`ClusterVersion::IDENTITY`]
-    /// on.
+    /// The most bytes of keys and values in the map of a stored machine. Logs before cluster version 5
+    /// lack it.
     #[prost(uint64, optional, tag = "9")]
     pub state_bytes_max: Option<u64>,
     /// How long an idempotency key is kept after its first use, in milliseconds of log time. From

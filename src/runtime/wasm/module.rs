@@ -121,13 +121,13 @@ impl LoadedComponent {
         Box::new(self.wasm_guest(seed, settings))
     }
 
-    /// Like [`guest`](Module::guest), with its concrete type, whose instances report the fuel and memory that
+    /// Like [`Self::guest`], with its concrete type, whose instances report the fuel and memory that
     /// they used.
     pub fn wasm_guest(&self, seed: [u8; 32], settings: GuestSettings) -> WasmGuest {
         WasmGuest::new(self.clone(), seed, settings)
     }
 
-    /// Like [`guest`](Module::guest), for one instance whose work is optional. It counts as an idle one, so
+    /// Like [`Self::guest`], for one instance whose work is optional. It counts as an idle one, so
     /// that it never takes the place of a batch's, and its memories grow by at most `growth_bytes_max`.
     pub fn spare_guest(
         &self,

@@ -1,5 +1,5 @@
 //! The records and commands for balancing: zones, lost nodes, moves of replicas, pinned leaders, preferred
-//! zones, and the balancer's settings. From [`ClusterVersion::BALANCING`] on.
+//! zones, and the balancer's settings. From `ClusterVersion::BALANCING` on.
 //!
 //! A node that a replica has left keeps a *leftover* until it reports that it has durably deleted the data.
 //! It gets no new replica of that machine before, so the data of two replicas never mix.
@@ -202,10 +202,10 @@ pub(crate) enum BalanceChange {
     /// Goes on with a join or a removal of a node that concerns too many machines for one command.
     #[prost(message, tag = "126")]
     Continue(()),
-    /// Lets the replica's node delete it. From [`ClusterVersion::SAFE_MOVES`] on.
+    /// Lets the replica's node delete it. From `ClusterVersion::SAFE_MOVES` on.
     #[prost(message, tag = "127")]
     Departed(Departure),
-    /// From [`ClusterVersion::PREFERRED_ZONES`] on.
+    /// From `ClusterVersion::PREFERRED_ZONES` on.
     #[prost(message, tag = "128")]
     Prefer(ZonePreference),
 }

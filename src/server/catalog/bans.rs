@@ -11,7 +11,7 @@ use super::store::{ChangeError, Store, refuse};
 use crate::access::v1::UserBan;
 use crate::access::{RECORDS_MAX, Settings};
 
-/// A change of the bans, whose values the proposing node has checked. From [`ClusterVersion::ERASURE`] on.
+/// A change of the bans, whose values the proposing node has checked. From `ClusterVersion::ERASURE` on.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub(crate) enum BanChange {
     /// An existing ban keeps its time, and its reason unless there is a new reason.

@@ -110,7 +110,7 @@ impl fmt::Debug for Header {
     }
 }
 
-/// A change of the destinations. From [`ClusterVersion::MESSAGES`] on.
+/// A change of the destinations. From `ClusterVersion::MESSAGES` on.
 #[derive(Clone, PartialEq, Eq, prost::Oneof)]
 #[expect(clippy::large_enum_variant, reason = "destinations change rarely")]
 pub(crate) enum DestinationChange {

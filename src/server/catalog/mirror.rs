@@ -36,7 +36,7 @@ const PREFIXES: [u8; 14] = [
     keys::GRANT_JOURNALS,
 ];
 
-/// The records of a backup. From [`ClusterVersion::STANDBYS`] on.
+/// The records of a backup. From `ClusterVersion::STANDBYS` on.
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
 pub(crate) struct Mirror {

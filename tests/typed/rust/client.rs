@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use seats_client::statehouse::Client;
-use seats_client::statehouse::{Error, SessionOptions};
-use seats_client::statehouse::id::Revision;
-use seats_client::statehouse::messages::Consistency;
+use seats_client::statehouse::{Client, Consistency, Error, Revision, SessionOptions};
 use seats_client::{Booking, CallError, Event, Failure, SeatsClient, connection};
 
 type Outcome = Result<(), Box<dyn std::error::Error>>;
