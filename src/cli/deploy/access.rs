@@ -127,7 +127,8 @@ impl AccessState {
         }
         // Fetched keys change by themselves.
         issuers.iter_mut().filter(|issuer| !issuer.has_fixed_keys).for_each(|issuer| issuer.keys.clear());
-        let (has_users, ruled) = (client.who_am_i().await?.0, client.destinations().await?);
+        let has_users = client.who_am_i().await?.0;
+        let ruled = client.destinations().await?;
         let rules = ruled.iter().filter_map(|(options, it)| Some((it.name.clone(), options.rules.clone()?)));
         let rules = BTreeMap::from_iter(rules);
         let destinations = Vec::from_iter(ruled.into_iter().map(|(_, it)| it));

@@ -334,7 +334,8 @@ impl Repairer<'_> {
     }
 
     async fn sweep(&self, failed_only: bool) -> anyhow::Result<()> {
-        let (mut next, mut count) = (Some(OutboxSweep { failed_only, ..OutboxSweep::default() }), 0);
+        let mut next = Some(OutboxSweep { failed_only, ..OutboxSweep::default() });
+        let mut count = 0;
         while next.is_some() {
             let change = self.send(Vec::new(), next, count).await?;
             (next, count) = (change.next, count + change.ids.len());

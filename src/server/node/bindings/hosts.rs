@@ -63,7 +63,8 @@ impl Bindings {
     /// Whether a machine has a namesake in an environment, and its own pages have a site with hosts. A page
     /// at any other host may then be that of an environment whose site has moved.
     pub fn needs_known_page(&self, machine: &str) -> bool {
-        let (catalog, start) = (self.catalog.load(), environment::join(machine, Some("")));
+        let catalog = self.catalog.load();
+        let start = environment::join(machine, Some(""));
         let next = catalog.machines.range::<str, _>((Bound::Included(&*start), Bound::Unbounded)).next();
         let mut outside = catalog.bindings.values().filter(|it| environment::of(&it.name).is_none());
         next.is_some_and(|(name, _)| name.starts_with(&*start)) && outside.any(|it| it.site.is_some())

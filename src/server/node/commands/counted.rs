@@ -22,7 +22,10 @@ impl Commands {
         machine: &str,
         command: Command,
     ) -> CountedCall<(Applied, Option<String>)> {
-        let (commands, requester, machine) = (self.clone(), requester.clone(), machine.to_owned());
+        let commands = self.clone();
+        let requester = requester.clone();
+        let machine = machine.to_owned();
+
         CountedCall(Some(Box::pin(async move {
             let bytes = command.bytes.clone();
             requester.check_crashes(&machine, &bytes)?;

@@ -295,7 +295,8 @@ impl Versions {
         if accepts_data_loss || !check.change.is_described() {
             return Ok(0);
         }
-        let (patterns, mut tripwire) = (check.change.write_patterns(), 0);
+        let patterns = check.change.write_patterns();
+        let mut tripwire = 0;
         if !patterns.is_empty() && check.machine.world == World::Stored {
             tripwire = self.set_tripwire(&check.machine, patterns).await?;
         }
