@@ -28,7 +28,7 @@ fn a_key_with_a_time_to_live_goes_by_itself_and_is_deleted_in_the_log() {
 #[test]
 fn times_that_make_no_sense_are_named() {
     let node = Node::temporary(&[]).with_kv();
-    for (time, words) in [("0s", "3650d"), ("3651d", "3650d"), ("30", "30s"), ("soon", "10s")] {
+    for (time, words) in [("0s", "3650d"), ("3651d", "3650d"), ("30", "30s"), ("soon", "1m30s")] {
         node.run(["kv", "put", "k", "v", "--ttl", time]).failed(2, &[time, words]);
     }
     node.run(["kv", "put", "k", "v", "--ttl", "1s", "--lease", "1"]).failed(2, &["--lease"]);
