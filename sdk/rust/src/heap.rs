@@ -1,12 +1,12 @@
-//! An allocator that serves small commands from a static buffer.
+//! An allocator that serves ordinary calls from a static buffer.
 //!
-//! A stored machine starts each batch in a fresh instance. There, the first allocation of the standard
-//! allocator grows the memory, which costs the host two system calls: more than a small command itself.
+//! The first allocation of the standard allocator grows the memory. The host cannot rewind such an instance,
+//! and a fresh one for each call costs more than a small command itself.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::{Cell, UnsafeCell};
 
-const BUFFER_BYTES: usize = 32 << 10;
+const BUFFER_BYTES: usize = 1 << 20;
 
 /// Takes blocks from the buffer one after the other, and starts again when all are freed. Blocks that do not
 /// fit come from the allocator `A`.
@@ -88,11 +88,12 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for Heap<A> {
             // SAFETY: a block outside the buffer came from the other allocator.
             return unsafe { self.overflow.realloc(block, layout, size) };
         };
-        // The bindings shrink every answer to its length.
+        // The last block can change its size in place. The bindings shrink every answer to its length.
+        if offset + layout.size() == self.used_bytes.get() && size <= BUFFER_BYTES - offset {
+            self.used_bytes.set(offset + size);
+            return block;
+        }
         if size <= layout.size() {
-            if offset + layout.size() == self.used_bytes.get() {
-                self.used_bytes.set(offset + size);
-            }
             return block;
         }
         // SAFETY: both blocks are live during the copy, do not overlap, and have the copied bytes.
@@ -124,7 +125,7 @@ mod tests {
                 unsafe { std::slice::from_raw_parts(block, bytes) }.iter().all(|&byte| byte == mark)
             };
             for mark in 0..=u8::MAX {
-                let size = 1 + below(3_000);
+                let size = 1 + below(BUFFER_BYTES / 10);
                 let (block, layout) = if live.is_empty() || below(2) == 0 {
                     let layout = Layout::from_size_align(size, 1 << below(8)).unwrap();
                     // SAFETY: the size is above zero.
