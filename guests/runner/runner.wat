@@ -2,7 +2,8 @@
 ;; preview 1 to the program. It only moves bytes: `session.js` decides their meaning.
 ;;
 ;; Each call goes to the tables first. If their answer begins with a zero byte, the rest is the program's first input,
-;; and the program starts. From then on each query of the tables is a step, and the call ends through `process`.
+;; and the program starts. From then on each query of the tables is a step. If the program returns, so does the call, and
+;; the host can rewind the instance. Otherwise the call ends through `process`.
 ;;
 ;; The module's own memory is that of the tables. They free the request of each step.
 (module
@@ -38,6 +39,8 @@
   (global $input (mut i32) (i32.const 0))
   (global $input_length (mut i32) (i32.const 0))
   (global $input_result (mut i32) (i32.const 0))
+  ;; A program runs only once in an instance. After the trap of a second call, the host repeats that in a pristine one.
+  (global $has_run (mut i32) (i32.const 0))
   ;; The monotonic clock, in nanoseconds. Only sleeping advances it, so reading it says nothing about the call's time.
   (global $elapsed (mut i64) (i64.const 1000000000))
 
@@ -105,7 +108,7 @@
     (global.set $input_length (i32.sub (i32.load offset=8 (local.get $result)) (local.get $skipped)))
     (memory.copy (global.get $input_result) (local.get $result) (i32.const 16)))
 
-  (func $exit (export "proc_exit") (param $status i32)
+  (func (export "proc_exit") (param $status i32)
     (local $result i32)
     (local.set $result (call $step_with_output (global.get $EXIT) (local.get $status)))
     (call $answer (i32.load offset=4 (local.get $result)) (i32.load offset=8 (local.get $result)))
@@ -117,15 +120,22 @@
     (if (i32.load8_u (i32.load offset=4 (local.get $result))) (then (return (local.get $result))))
     (global.set $input_result (call $realloc (i32.const 0) (i32.const 0) (i32.const 4) (i32.const 16)))
     (call $set_input (local.get $result) (i32.const 1))
+    (global.set $has_run (i32.const 1))
     (call_indirect (i32.const 0))
-    (call $exit (i32.const 0))
-    unreachable)
+    (local.set $result (call $query
+      (global.get $EXIT) (i64.const 0) (i64.const 0) (global.get $output) (global.get $output_length)))
+    ;; The code 0 reports a crash, which `process` explains with the program's last words.
+    (if (i32.and (i32.load8_u (local.get $result)) (i32.eqz (i32.load offset=4 (local.get $result))))
+      (then (call $refuse (i32.const 0) (i32.load offset=8 (local.get $result)) (i32.load offset=12 (local.get $result)))))
+    (local.get $result))
 
   (func (export "apply") (param i64 i32 i64 i64 i32 i64 i32 i32 i32) (result i32)
+    (if (global.get $has_run) (then unreachable))
     (call $run_if_asked (call $apply (local.get 0) (local.get 1) (local.get 2) (local.get 3) (local.get 4)
       (local.get 5) (local.get 6) (local.get 7) (local.get 8))))
 
   (func (export "query") (param i64 i64 i64 i32 i32) (result i32)
+    (if (global.get $has_run) (then unreachable))
     (call $run_if_asked (call $query (local.get 0) (local.get 1) (local.get 2) (local.get 3) (local.get 4))))
 
   ;; Writes at most a chunk.

@@ -5,9 +5,10 @@ import re
 import shutil
 import tempfile
 import unittest
+import urllib.request
 from pathlib import Path
 
-from cluster import STATEHOUSE, run
+from cluster import STATEHOUSE, TIMEOUT_S, cluster, run
 from projects import C_COMPILER, HERE, attempt, build, change_tables, fill, new, play
 
 BIDS = [("chair", 5), ("chair", -2), ("table", 7), ("chair", 9)]
@@ -51,6 +52,28 @@ class Protocol(unittest.TestCase):
 
     def test_equal_sources_give_an_equal_component(self):
         self.assertTrue(build(self.variant("again")).read_bytes() == self.component.read_bytes())
+
+    def test_a_program_that_returns_is_rewound_and_runs_only_once_in_an_instance(self):
+        with cluster(self.folder / "rewinding", 1) as [node]:
+            node.run("machine", "create", "relay", "--module", self.component)
+
+            def insert():
+                return json.loads(node.run("call", "relay", "run", INSERT))
+
+            def replica():
+                return json.loads(node.run("machine", "show", "relay", "--json"))["replica"]
+
+            self.assertEqual([insert() for _ in range(3)], ['"1"|', '"2"|', '"3"|'])
+            self.assertEqual((replica()["rewinds"] >= 3, replica()["fresh_instances"]), (True, {}))
+
+            node.run("machine", "share-instances", "relay", "on")
+            body = json.dumps({"script": INSERT})
+            batch = f'{{"path":"run","length":{len(body)}}}\n{body}\n' * 20
+            url = f"{node.url}/v1/machines/relay/-/batch"
+            request = urllib.request.Request(url, batch.encode(), {"content-type": "application/json"})
+            with urllib.request.urlopen(request, timeout=TIMEOUT_S) as response:
+                self.assertEqual(response.read().count(b'"status":200,"length"'), 20)
+            self.assertEqual(insert(), '"24"|')
 
     def test_rows_are_read_and_written(self):
         cell = "'table':'cells','key':['a',1]"
