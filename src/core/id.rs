@@ -200,6 +200,10 @@ impl ClusterVersion {
     /// From this one on, a stored machine can have the host seal its cursors.
     #[doc(hidden)]
     pub const SEALED_CURSORS: ClusterVersion = ClusterVersion(12);
+    /// From this one on, every input of a stored machine begins pristine, unless the machine shares its
+    /// instances.
+    #[doc(hidden)]
+    pub const PRISTINE: ClusterVersion = ClusterVersion(12);
     /// The oldest one at which a cluster runs: that of the previous release. Older data rises to it at the
     /// start, so only the rules for stored batches and records compare a version with an earlier one.
     #[doc(hidden)]

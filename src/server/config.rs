@@ -173,6 +173,9 @@ section! {
         /// Maximum number of instances alive at the same time, for all machines together. Each reserves 4 GiB
         /// of address space, not memory. A composed component counts once for each of its memories.
         instances_max: u32 = if cfg!(target_os = "macos") { 1_024 } else { 4_096 }, 16, 10_000;
+        /// With 1, the node rewinds a used instance for the next call. With 0, each call gets a fresh one,
+        /// which gives the same results more slowly.
+        rewind: u32 = 1, 0, 1;
         /// Fuel for each input, about one unit for each instruction. Applies to new machines: existing ones
         /// keep the value they were created with, until `statehouse machine set NAME input_fuel=N`.
         input_fuel: u64 = 1_000_000_000, 1_000_000, 1_000_000_000_000;

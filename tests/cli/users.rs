@@ -4,7 +4,7 @@ mod audit;
 mod bans;
 mod calls;
 mod claims;
-mod identities;
+pub mod identities;
 mod issuers;
 mod logins;
 pub mod provider;

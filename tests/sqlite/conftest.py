@@ -47,6 +47,7 @@ class Cluster:
         self.nodes[0].run(
             "machine", "create", name, "--module", self.module, "--replicas", replicas, *options
         )
+        self.nodes[0].run("machine", "share-instances", name, "on")
         return Database(self.nodes, name)
 
 

@@ -122,4 +122,5 @@ def test_results_and_rows_do_not_depend_on_batches(tmp_path):
             calls.append({"configure": {"events": ["*"]}})
     commands = tmp_path / "commands.txt"
     commands.write_text("".join(json.dumps(call) + "\n" for call in calls))
-    print(run(STATEHOUSE, "module", "check", COMPONENT, "--commands", commands, "--count", 200))
+    options = ["--commands", commands, "--count", 200, "--share-instances"]
+    print(run(STATEHOUSE, "module", "check", COMPONENT, *options))

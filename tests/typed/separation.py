@@ -3,10 +3,10 @@
     STATEHOUSE=... python3 tests/typed/separation.py COMPONENT [--seed N] [--without-access]
 
 The component is a language's machine `leaky`, whose functions append their caller, arguments and rows to a
-global list, and answer with it. One user's calls may share an instance. So each answer must have only that
-user's own notes, followed by exactly the notes of a fresh instance. An anonymous caller gets only the latter.
+global list, and answer with it. Each answer must have exactly the notes of a fresh instance, for end users,
+users of the cluster and anonymous callers. The node must get there by rewinding, and not by fresh instances.
 
-`--without-access` is for a machine without the queries `board` and `nosy`, which also runs on release 0.5.0.
+`--without-access` is for a machine without `board`, `nosy` and `printed`, which also runs on release 0.5.0.
 """
 
 import argparse
@@ -24,6 +24,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -31,7 +32,9 @@ from cluster import STATEHOUSE, TIMEOUT_S, Node, cluster, wait_for
 from viewers import ISSUER, Issuer
 
 USERS = 16
+CLUSTER_USERS = 4
 ANONYMOUS_CALLERS = 4
+LARGE_TEXT = "x" * 100_000
 ROUNDS = 4
 CALLS_PER_ROUND = 12
 # A node keeps the second answer to a query, so the third is the first from its cache.
@@ -119,7 +122,7 @@ class Client:
 
 
 class Caller:
-    """An end user, or with the name "" an anonymous caller. It checks each answer that it gets."""
+    """A user, or with the name "" an anonymous caller. It checks each answer that it gets."""
 
     def __init__(self, client: Client, user: str, label: str, functions: list[str], tables: Tables) -> None:
         self.user = user
@@ -128,9 +131,6 @@ class Caller:
         self._label = label
         self._functions = functions
         self._tables = tables
-        # The notes of its own calls. Those of the rest of `board` are apart, because that part has no caller.
-        self._notes: set[str] = set()
-        self._board_notes: set[str] = set()
         self._queries = [
             function for function in functions if function in ("mine", "echo", "checked", "board")
         ]
@@ -138,27 +138,13 @@ class Caller:
         self._expected: dict[str, list[Ending]] = {query: [] for query in self._queries}
         self._arrived: dict[str, list[tuple[int, Any]]] = {query: [] for query in self._queries}
 
-    def _expect(self, function: str, text: str) -> Ending:
-        fresh = self._tables.fresh(self.user, function, text)
-        if function in ("board", "refused"):
-            self._notes.update([self.user, text])
-        if not isinstance(fresh, int):
-            (self._board_notes if function == "board" else self._notes).update(fresh)
-        return fresh
-
-    def _fits(self, function: str, ending: Ending, fresh: Ending) -> bool:
-        if isinstance(ending, int) or isinstance(fresh, int) or not self.user:
-            return ending == fresh
-        own = self._board_notes if function == "board" else self._notes
-        return ending[-len(fresh) :] == fresh and own.issuperset(ending[: -len(fresh)])
-
     def call(self, function: str, text: str) -> None:
-        fresh = self._expect(function, text)
+        fresh = self._tables.fresh(self.user, function, text)
         if function == "put":
             self._tables.notes[self.user] = text
             self.expect_live_answers()
         ending = ending_of(*self._client.call(function, arguments_of(function, text)))
-        assert self._fits(function, ending, fresh), (
+        assert ending == fresh, (
             f"{self._label} called {function}({text}) and got {ending}; a fresh instance gives {fresh}"
         )
         self.answer_count += 1
@@ -177,7 +163,7 @@ class Caller:
     def expect_live_answers(self) -> None:
         """Must follow each change of the tables."""
         for query in self._queries:
-            self._expected[query].append(self._expect(query, COMMON_TEXTS[0]))
+            self._expected[query].append(self._tables.fresh(self.user, query, COMMON_TEXTS[0]))
 
     @contextlib.contextmanager
     def subscribed(self) -> Iterator[None]:
@@ -210,10 +196,10 @@ class Caller:
         for query, expected in self._expected.items():
             endings = [ending_of(*answer) for answer in list(self._arrived[query])]
             for ending in endings:
-                assert any(self._fits(query, ending, fresh) for fresh in expected), (
+                assert ending in expected, (
                     f"{self._label} follows {query} and got {ending}; fresh instances give {set(expected)}"
                 )
-            is_current &= bool(endings) and self._fits(query, endings[-1], expected[-1])
+            is_current &= endings[-1:] == expected[-1:]
         return is_current
 
     def live_count(self) -> int:
@@ -258,26 +244,27 @@ class Operator:
         wait_for("the live answers", lambda: all(caller.has_caught_up() for caller in self._callers))
 
 
+def run_as(node: Node, token: str, *arguments: object) -> str:
+    environment = {**os.environ, "STATEHOUSE_ENDPOINTS": node.client, "STATEHOUSE_TOKEN": token}
+    command = [STATEHOUSE, "--timeout", *map(str, [TIMEOUT_S, *arguments])]
+    return subprocess.check_output(command, input="correct horse", env=environment, text=True).strip()
+
+
 def secure(node: Node, issuer: Issuer) -> str:
     """Lets end users and anonymous callers call the machine. Returns a token of root."""
-    environment = {**os.environ, "STATEHOUSE_ENDPOINTS": node.client}
-
-    def administer(*arguments: object) -> str:
-        command = [STATEHOUSE, "--timeout", *map(str, [TIMEOUT_S, *arguments])]
-        return subprocess.check_output(command, input="correct horse", env=environment, text=True)
-
-    administer("auth", "enable")
-    environment["STATEHOUSE_TOKEN"] = administer("login", "root").strip()
+    run_as(node, "", "auth", "enable")
+    token = run_as(node, "", "login", "root")
+    administer = partial(run_as, node, token)
     administer("role", "add", "visitor")
     administer("role", "grant", "visitor", "call", "--machine", "leaky", "--function", "*")
     administer("auth", "anonymous", "visitor")
     administer(
         "issuer", "add", "shop", ISSUER, "--audience", "bank", "--role", "visitor", "--keys", issuer.key_set
     )
-    return environment["STATEHOUSE_TOKEN"]
+    return token
 
 
-def new_callers(node: Node, issuer: Issuer, tables: Tables, has_access: bool) -> list[Caller]:
+def new_callers(node: Node, root_token: str, issuer: Issuer, tables: Tables, has_access: bool) -> list[Caller]:
     functions = ["anonymous-put", "refused", "echo", "checked", *["board"] * has_access]
     with_row = ["put", "mine", *functions]
     callers = []
@@ -286,6 +273,11 @@ def new_callers(node: Node, issuer: Issuer, tables: Tables, has_access: bool) ->
         callers.append(
             Caller(Client(node, issuer.token(label, 86_400)), f"shop:{label}", label, with_row, tables)
         )
+    for number in range(CLUSTER_USERS):
+        label = f"service{number}"
+        run_as(node, root_token, "user", "add", label, "--role", "visitor", "--no-password")
+        client = Client(node, run_as(node, root_token, "token", "create", label))
+        callers.append(Caller(client, label, label, with_row, tables))
     for number in range(ANONYMOUS_CALLERS):
         # They all have the same row, which is predictable only if one of them uses it.
         callers.append(
@@ -306,13 +298,24 @@ def check_end_by_clock(operator: Operator, caller: Caller) -> None:
     operator.wait_for_live_answers()
 
 
+def check_rewinding(node: Node, token: str) -> None:
+    """No ordinary call has needed a fresh instance, and neither does a large one, or one that prints."""
+    for function, text in [("put", LARGE_TEXT), ("echo", LARGE_TEXT), ("printed", "a line")] * 2:
+        status, answer = Client(node, token).call(function, {"text": text})
+        assert status == http.HTTPStatus.OK, answer
+    replica = json.loads(run_as(node, token, "machine", "show", "leaky", "--json"))["replica"]
+    # On a busy computer, a query may exceed the short budget of its first attempt.
+    assert replica["rewinds"] > 0 and replica["fresh_instances"].keys() <= {"trap"}, replica
+
+
 def check(folder: Path, component: Path, seed: int = 1, has_access: bool = True) -> str:
     generator, tables = random.Random(seed), Tables()
     with cluster(folder, 1) as [node], contextlib.ExitStack() as stack:
         node.run("machine", "create", "leaky", "--module", component)
         issuer = Issuer(folder)
-        root = Client(node, secure(node, issuer))
-        callers = new_callers(node, issuer, tables, has_access)
+        token = secure(node, issuer)
+        root = Client(node, token)
+        callers = new_callers(node, token, issuer, tables, has_access)
         operator = Operator(root, tables, callers)
         for caller in callers:
             stack.enter_context(caller.subscribed())
@@ -324,6 +327,7 @@ def check(folder: Path, component: Path, seed: int = 1, has_access: bool = True)
             list(pool.map(Caller.play, callers, [generator.getrandbits(64) for _ in callers]))
             operator.wait_for_live_answers()
         if has_access:
+            check_rewinding(node, token)
             check_end_by_clock(operator, callers[0])
             status, problem = root.call("nosy", {})
             assert status != http.HTTPStatus.OK and re.search("nosy.*access function", problem["detail"]), (

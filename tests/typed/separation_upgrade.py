@@ -100,7 +100,9 @@ def upgrade(folder: Path, component: Path, new: str) -> str:
         replace_all(nodes, new)
         check_replicas(nodes[0])
 
-        callers = separation.new_callers(nodes[0], issuer, Tables(), has_access=False)
+        nodes[0].run("cluster", "finalize")
+        token = os.environ["STATEHOUSE_TOKEN"]
+        callers = separation.new_callers(nodes[0], token, issuer, Tables(), has_access=False)
         with ThreadPoolExecutor(len(callers)) as pool:
             list(pool.map(Caller.play, callers, range(len(callers))))
         check_replicas(nodes[0])

@@ -38,8 +38,8 @@ use crate::session::Session;
 use crate::statement::{Outcome, Rows, Statement};
 use crate::value::{NamedValues, Values};
 
-/// Lets nodes keep a query's instance when the state changes. Each call compares the [`Version`] in the store
-/// with that of its caches, and no answer depends on the user.
+/// Lets queries share instances too, if the machine's commands do. Each call compares the [`Version`] in the
+/// store with that of its caches, and no answer depends on the user.
 #[used]
 #[unsafe(link_section = "statehouse:checks-caches")]
 static CHECKS_CACHES: [u8; 1] = [1];

@@ -18,7 +18,7 @@ use crate::machine::settings::Setting;
 use crate::toolchain::generate::Sdk;
 use crate::toolchain::project::Project;
 
-const KEYS: [&str; 12] = [
+const KEYS: [&str; 13] = [
     "path",
     "module",
     "init",
@@ -28,6 +28,7 @@ const KEYS: [&str; 12] = [
     "guard_crashes",
     "keep",
     "settings",
+    "share_instances",
     "clients",
     "watch",
     "invariants",
@@ -109,6 +110,8 @@ pub struct MachineSpec {
     pub guard_crashes: Option<u32>,
     pub keep_ms: Option<u64>,
     pub settings: Vec<Assignment>,
+    /// `None` leaves that choice to the cluster's operator.
+    pub shares_instances: Option<bool>,
     /// The language and the folder of each generated client.
     pub clients: Vec<(Sdk, PathBuf)>,
     /// Whether the environment lists those clients. Otherwise all environments share them.
@@ -129,6 +132,7 @@ impl MachineSpec {
             guard_crashes: None,
             keep_ms: None,
             settings: Vec::new(),
+            shares_instances: None,
             clients: Vec::new(),
             has_own_clients: false,
             watch: Vec::new(),
@@ -155,6 +159,7 @@ impl MachineSpec {
             guard_crashes: item.optional("guard_crashes", |it| count(it, u32::MAX))?,
             keep_ms: item.optional("keep", |it| it.parsed(upgrade::keep_ms))?,
             settings: read_settings(item)?,
+            shares_instances: item.optional("share_instances", FileItem::flag)?,
             clients: item.list("clients", client)?,
             has_own_clients: false,
             watch: item.list("watch", FileItem::path)?,

@@ -261,7 +261,11 @@ impl AccessPlanner<'_> {
         let Some(role) = self.strangers_role_on(name) else { return };
         let cause = if target.artifact.is_resident() {
             format!("{name} is resident, so only its own code can keep their data apart")
-        } else if found.is_some_and(DeployedMachine::shares_instances) {
+        } else if target.spec.shares_instances == Some(true) {
+            "`share_instances = false` keeps their data apart".to_owned()
+        } else if target.spec.shares_instances.is_none()
+            && found.is_some_and(DeployedMachine::shares_instances)
+        {
             format!("`statehouse machine share-instances {name} off` keeps their data apart")
         } else {
             return;

@@ -96,7 +96,9 @@ async fn prepare(client: &Client, action: &DeployAction<'_>) -> anyhow::Result<(
         DeployAction::Create(target, _) | DeployAction::Upgrade(PlannedUpgrade { target, .. }) => {
             (target.spec.name.as_str(), Some(target.artifact))
         }
-        DeployAction::Configure(name, _) | DeployAction::Replicate(name, _) => (*name, None),
+        DeployAction::Configure(name, _)
+        | DeployAction::Replicate(name, _)
+        | DeployAction::ShareInstances(name, _) => (*name, None),
         _ => return Ok(()),
     };
     // A question about any module needs the right `manage`, also before the machine exists.

@@ -112,6 +112,31 @@ impl PlannedUpgrade<'_> {
 impl<'a> MachineTarget<'a> {
     pub fn plan(self, found: Option<&DeployedMachine>, plan: &mut DeployPlan<'a>) -> anyhow::Result<()> {
         let MachineTarget { spec, artifact, .. } = self;
+        let is_shared = found.is_some_and(DeployedMachine::shares_instances);
+        let change = spec.shares_instances.filter(|wanted| *wanted != is_shared);
+        let plan_sharing = |is_on: bool, plan: &mut DeployPlan<'a>| {
+            let step =
+                plan.add("change", "sharing", &spec.name, DeployAction::ShareInstances(&spec.name, is_on));
+            step.replacing(is_shared).details.push(format!("share_instances = {is_on}"));
+        };
+
+        // Sharing begins after an upgrade and ends before it, since only the new module's file allows it.
+        if change == Some(false) {
+            plan_sharing(false, plan);
+        }
+        self.plan_machine(found, plan)?;
+        if change == Some(true) && artifact.is_resident() {
+            let name = &spec.name;
+            plan.refusals
+                .push(format!("{name} is resident, so it has only one instance: remove `share_instances`"));
+        } else if change == Some(true) {
+            plan_sharing(true, plan);
+        }
+        Ok(())
+    }
+
+    fn plan_machine(self, found: Option<&DeployedMachine>, plan: &mut DeployPlan<'a>) -> anyhow::Result<()> {
+        let MachineTarget { spec, artifact, .. } = self;
         let Some(found) = found else {
             if artifact.interface.as_ref().is_some_and(|it| it.init.is_none()) {
                 spec.init.check_empty("init")?;

@@ -57,6 +57,7 @@ pub enum DeployAction<'a> {
     Upgrade(PlannedUpgrade<'a>),
     Configure(&'a str, Box<Settings>),
     Replicate(&'a str, u32),
+    ShareInstances(&'a str, bool),
     /// Also adds the role if it is missing.
     Grant(String, Vec<RoleGrant>),
     Revoke(String, Vec<RoleGrant>),
@@ -78,6 +79,7 @@ impl DeployAction<'_> {
             Self::SetDestination(..)
             | Self::Configure(..)
             | Self::Replicate(..)
+            | Self::ShareInstances(..)
             | Self::RemoveDestination(_)
             | Self::DeleteRole(_)
             | Self::SetAnonymous(_)
@@ -98,9 +100,11 @@ impl DeployAction<'_> {
     fn part_kind(&self) -> Option<PartKind> {
         match self {
             Self::SetDestination(..) | Self::RemoveDestination(_) => Some(PartKind::Destination),
-            Self::Create(..) | Self::Upgrade(_) | Self::Configure(..) | Self::Replicate(..) => {
-                Some(PartKind::Machine)
-            }
+            Self::Create(..)
+            | Self::Upgrade(_)
+            | Self::Configure(..)
+            | Self::Replicate(..)
+            | Self::ShareInstances(..) => Some(PartKind::Machine),
             Self::Grant(..)
             | Self::Revoke(..)
             | Self::DeleteRole(_)
@@ -130,6 +134,9 @@ impl DeployAction<'_> {
             }
             Self::Replicate(name, replicas) => {
                 client.set_replicas(name, *replicas).await.map(|_| Vec::new())?
+            }
+            Self::ShareInstances(name, is_on) => {
+                client.share_instances(name, *is_on).await.map(|_| Vec::new())?
             }
             Self::SetDestination(request, options) => {
                 client.set_destination(request.clone(), DestinationOptions::clone(options)).await?.late_nodes
@@ -167,8 +174,11 @@ impl DeployStep<'_> {
     }
 
     pub fn subject(&self) -> String {
-        let link =
-            if matches!(self.kind, "settings" | "replicas" | "grants" | "functions") { " of" } else { "" };
+        let link = if matches!(self.kind, "settings" | "replicas" | "sharing" | "grants" | "functions") {
+            " of"
+        } else {
+            ""
+        };
         format!("{}{link} {}", self.kind, output::printable(self.name.as_bytes()))
     }
 

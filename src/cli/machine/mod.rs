@@ -46,7 +46,7 @@ use crate::id::{Digest, NodeId, Revision};
 use crate::kv::Call;
 use crate::kv::messages::RangeRequest;
 use crate::messages::calls::GetFiguresResponse;
-use crate::messages::{Consistency, MachineInfo, MemberInfo, ReplicaReport, VerifiedReplica};
+use crate::messages::{Consistency, MachineInfo, MemberInfo, ReplicaInfo, ReplicaReport, VerifiedReplica};
 use crate::proto::v1;
 use crate::toolchain::terminal::progress::Progress;
 
@@ -93,25 +93,11 @@ pub enum Machine {
         #[arg(value_name = "NAME=VALUE", required = true, value_parser = settings::assignment)]
         set: Vec<Assignment>,
     },
-    /// Run every command and query of a stored machine in a fresh instance, so that no global outlives a call
+    /// Let the commands of a batch share one instance of a stored machine, which is faster and less safe
     #[command(
-        after_help = "For code that keeps data in globals, and that you cannot change. Each call takes \
-            longer, most of all in Python. `machine show` says whether it is on.\n\n\
-            Examples:\n  statehouse machine isolate bank on\n  statehouse machine isolate bank off"
-    )]
-    Isolate {
-        /// Name of the machine
-        name: String,
-        /// Whether to isolate its calls
-        #[arg(value_parser = ["on", "off"])]
-        state: String,
-    },
-    /// Let end users and anonymous callers share the instances of a stored machine, which is faster and less
-    /// safe
-    #[command(
-        after_help = "By default, no instance serves two of them, so no global can carry one user's data to \
-            another. Give that up only for code that keeps nothing in globals. Turning it on ends \
-            `machine isolate`. `machine show` says whether it is on.\n\n\
+        after_help = "By default, globals are reset after each call, so none can carry one caller's data to \
+            another. Give that up only for code that keeps nothing in globals, and that passes `module check \
+            --share-instances`. `machine show` says whether it is on.\n\n\
             Examples:\n  statehouse machine share-instances votes on\n  \
             statehouse machine share-instances votes off"
     )]
@@ -242,11 +228,6 @@ impl Machine {
                 let change = settings::settings(&set);
                 let changed = client.configure_machine(&name, change).await?;
                 show(global, &changed, &Names::of(&client).await?)
-            }
-            Machine::Isolate { name, state } => {
-                let index = client.isolate_machine(&name, state == "on").await?;
-                let text = format!("the isolation of {name} is {state} after index {index}");
-                global.print(json!({ "machine": name, "isolated": state == "on", "index": index }), text)
             }
             Machine::ShareInstances { name, state } => {
                 let index = client.share_instances(&name, state == "on").await?;
@@ -486,6 +467,8 @@ pub fn machine_json(machine: &MachineInfo) -> Value {
             "state_hash": replica.hash.to_string(),
             "halted": replica.halted,
             "state_bytes": replica.state_bytes,
+            "rewinds": replica.rewinds,
+            "fresh_instances": replica.fresh_instances,
         })
     });
     let settings = machine.settings.zip(machine.settings_in_force());
@@ -557,6 +540,7 @@ fn show_whole(
     }
     show(global, machine, names)?;
     let mut lines = rollback::show_lines(versions.as_ref());
+    lines.extend(machine.replica.as_ref().and_then(instances_line));
     lines.extend(outbox::show_lines(status.as_ref(), crashes.as_ref()));
     lines.extend(figures.and_then(figures::core_line));
     if !lines.is_empty() {
@@ -585,6 +569,17 @@ fn show_whole(
     };
     output::table_of(&["NODE", "ROLE", "INDEX", "LAG", "LOG", "STATE"], replicas, row)?;
     figures.map_or(Ok(()), figures::show)
+}
+
+/// The line of `machine show` about the used instances on the answering node, if it has had any.
+fn instances_line(replica: &ReplicaInfo) -> Option<String> {
+    let fresh: u64 = replica.fresh_instances.values().sum();
+    let reasons = replica.fresh_instances.iter().map(|(reason, count)| format!("{reason} {count}"));
+    let line = format!("instances {} rewound, {fresh} fresh", replica.rewinds);
+    if fresh > 0 {
+        return Some(format!("{line} ({})", Vec::from_iter(reasons).join(", ")));
+    }
+    (replica.rewinds > 0).then_some(line)
 }
 
 fn replica_json(replica: &ReplicaReport, names: &Names) -> Value {

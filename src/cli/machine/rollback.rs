@@ -498,10 +498,8 @@ pub fn show_lines(status: Option<&VersionStatus>) -> Vec<String> {
         lines.push(format!("alarm     {}", alarm_text(alarm)));
     }
     if status.shares_instances {
-        lines.push("shared    end users share instances, and see each other's data in globals".into());
-    }
-    if status.isolated {
-        lines.push("isolated  every call runs in a fresh instance".into());
+        lines
+            .push("shared    the commands of a batch share an instance, and see each other's globals".into());
     }
     if status.rolling_back {
         lines.push("rollback  the state is being rolled back; requests are refused meanwhile".into());
@@ -520,7 +518,6 @@ pub fn status_json(status: &VersionStatus) -> Value {
     json!({
         "previous_module": (!status.previous_module.is_empty()).then_some(&status.previous_module),
         "last_index": status.last_index,
-        "isolated": status.isolated,
         "shares_instances": status.shares_instances,
         "kept_state": status.kept_state.as_ref().map(|kept| json!({
             "index": kept.index,

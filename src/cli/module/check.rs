@@ -25,9 +25,10 @@ use crate::toolchain::compiler;
 use crate::toolchain::terminal::progress::{self, Progress};
 use crate::toolchain::terminal::text;
 use crate::trial::Inspected;
-use crate::trial::check::certificate::certify_compiled;
 use crate::trial::check::generate::{Rng, make_typed};
-use crate::trial::check::{Certificate, Comparison, Spread, Tally, TestAction, generate};
+use crate::trial::check::{
+    Certificate, CheckedUse, Comparison, Spread, Tally, TestAction, certify, generate,
+};
 use crate::wasm::compile::LocalCompiler;
 use crate::wasm::validate::Rejected;
 use crate::wasm::{Codegen, GuestSettings, describe};
@@ -73,6 +74,9 @@ pub struct Check {
     /// Set the machine's `input_fuel` or `input_write_bytes`; may be given several times
     #[arg(long, value_name = "NAME=VALUE", value_parser = settings::input_limit)]
     set: Vec<Assignment>,
+    /// Check a stored machine as with `machine share-instances`, so that results must not depend on globals
+    #[arg(long)]
+    share_instances: bool,
     #[command(flatten)]
     caller: UserOptions,
     /// File of commands, one on each line
@@ -185,10 +189,16 @@ impl Check {
         let code = (optimised.as_slice(), plain.as_deref());
         let limits = Some(settings::settings(&self.set));
         let creation = Operation::create_settled(inspected.digest, configuration, limits);
-        let (creation, users) = (Operation { user: self.caller.user()?, ..creation }, inputs.users.clone());
+        let creation = Operation { user: self.caller.user()?, ..creation };
+        let checked = CheckedUse {
+            creation: creation.clone(),
+            actions: &inputs.actions,
+            users: inputs.users.clone(),
+            shares_instances: self.share_instances,
+            seed: self.seed,
+        };
         let progress = Progress::start("running the commands");
-        let certificate =
-            certify_compiled(&inspected, code, creation.clone(), &inputs.actions, users, self.seed)?;
+        let certificate = certify(&inspected, code, checked)?;
         drop(progress);
         let growth = (inspected.world == World::Resident).then(|| {
             let _progress = Progress::start("growing the state");

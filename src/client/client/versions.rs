@@ -1,5 +1,5 @@
 //! Calls about the upgrades of machines: safeguards, histories, rollbacks and confirmations. Also their
-//! seeds and isolation.
+//! seeds and the sharing of their instances.
 
 use std::time::Duration;
 
@@ -190,15 +190,7 @@ impl Client {
         self.call(RetryPolicy::IfNotDone, message, call).await.map(drop)
     }
 
-    /// Sets whether every call of a machine has a fresh instance. Returns the index of that change.
-    #[doc(hidden)]
-    pub async fn isolate_machine(&self, name: &str, isolated: bool) -> Result<u64, Error> {
-        let message = v1::IsolateMachineRequest { name: name.into(), isolated };
-        let call = |channel, message| async move { MachinesClient::new(channel).isolate(message).await };
-        Ok(self.call(RetryPolicy::IfNotDone, message, call).await?.index)
-    }
-
-    /// Sets whether strangers share the instances of a machine. Returns the index of that change.
+    /// Sets whether the inputs of a batch share an instance. Returns the index of that change.
     #[doc(hidden)]
     pub async fn share_instances(&self, name: &str, shared: bool) -> Result<u64, Error> {
         let message = v1::ShareInstancesRequest { name: name.into(), shared };

@@ -218,6 +218,10 @@ pub struct ReplicaInfo {
     pub halted: Option<String>,
     /// The size of the machine's state, if that has a limit.
     pub state_bytes: Option<u64>,
+    /// How often the node has rewound an instance of a stored machine, since it opened the replica.
+    pub rewinds: u64,
+    /// How often it needed a fresh instance instead, by the reason.
+    pub fresh_instances: std::collections::BTreeMap<String, u64>,
 }
 
 /// A comparison of a machine's replicas.

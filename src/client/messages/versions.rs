@@ -30,10 +30,7 @@ pub struct VersionStatus {
     /// Whether a rollback of the state is under way. The machine serves no requests meanwhile.
     #[prost(bool, tag = "7")]
     pub rolling_back: bool,
-    /// Whether every input and query runs in a fresh instance.
-    #[prost(bool, tag = "8")]
-    pub isolated: bool,
-    /// Whether end users and anonymous callers share instances.
+    /// Whether the inputs of a batch share an instance. Tag 8 is reserved.
     #[prost(bool, tag = "9")]
     pub shares_instances: bool,
 }

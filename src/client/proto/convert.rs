@@ -254,6 +254,8 @@ impl From<ReplicaInfo> for v1::Replica {
             state_hash: replica.hash.to_string(),
             halted: replica.halted,
             state_bytes: replica.state_bytes,
+            rewinds: replica.rewinds,
+            fresh_instances: replica.fresh_instances.into_iter().collect(),
         }
     }
 }
@@ -279,6 +281,8 @@ impl TryFrom<v1::Replica> for ReplicaInfo {
             hash,
             halted: message.halted,
             state_bytes: message.state_bytes,
+            rewinds: message.rewinds,
+            fresh_instances: message.fresh_instances.into_iter().collect(),
         })
     }
 }
@@ -511,6 +515,8 @@ mod tests {
                 hash: StateHash([7; 32]),
                 halted: Some("a flipped byte".into()),
                 state_bytes: Some(7),
+                rewinds: 40,
+                fresh_instances: [("growth".into(), 2)].into(),
             }),
             replicas: vec![NodeId(8), NodeId(u64::MAX)],
             replicas_wanted: 3,

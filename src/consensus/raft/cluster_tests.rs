@@ -191,12 +191,15 @@ impl Cluster {
     /// Proposes a command without waiting for the result.
     fn begin_proposing(&mut self, node: u64, id: u64) {
         let operation = Operation::command(Bytes::from(format!("command {id}")));
-        self.give(node, Input::Propose { group: G, id: ProposalId(id), operation, bytes: 20 });
+        self.give(
+            node,
+            Input::Propose { group: G, id: ProposalId(id), operation, bytes: 20, is_private: false },
+        );
     }
 
     fn propose_bytes(&mut self, node: u64, id: u64, bytes: usize) {
         let operation = Operation::command(vec![0; bytes].into());
-        self.give(node, Input::Propose { group: G, id: ProposalId(id), operation, bytes });
+        self.give(node, Input::Propose { group: G, id: ProposalId(id), operation, bytes, is_private: false });
         self.settle();
     }
 

@@ -14,7 +14,7 @@ use raft::{Config, RaftState, RawNode, StateRole};
 use super::leader_lease::{LeaderLease, VotePromise};
 use crate::entry::{Entry, LogWrite, Membership};
 use crate::id::{ClusterVersion, GroupId, Index, LogTime, NodeId, ReplicaId, Term};
-use crate::machine::batch::{Batch, Operation};
+use crate::machine::batch::Batch;
 use crate::machine::clock_step::ClockStep;
 use crate::raft::config::{MultiRaftConfig, StepContext};
 use crate::raft::group::election::ElectionTimeout;
@@ -27,7 +27,7 @@ use crate::raft::output::{
     ApplyJob, GroupStatus, LogLoad, PeerOut, ProposeError, Proposed, ReadError, Role, RoleChange,
     SnapshotHead,
 };
-use crate::raft::proposals::{PendingBatch, Proposals};
+use crate::raft::proposals::{PendingBatch, Proposal, Proposals};
 #[cfg(test)]
 use crate::raft::simulation::Bug;
 use crate::raft::startup_check;
@@ -217,15 +217,13 @@ impl Group {
     /// Adds a command to the next batch.
     pub(super) fn propose(
         &mut self,
-        id: ProposalId,
-        operation: Operation,
-        bytes: usize,
+        proposal: Proposal,
         config: &MultiRaftConfig,
     ) -> Result<(), ProposeError> {
         if self.leads() {
             self.wake();
         }
-        self.proposals.gather(id, operation, bytes, config)
+        self.proposals.gather(proposal, config)
     }
 
     /// Handles the report that all writes up to `number` are synced.

@@ -34,6 +34,8 @@ pub enum Input {
         operation: Operation,
         /// Its size. Counts against the limits on batches and on unapplied commands.
         bytes: usize,
+        /// Whether it is a command that must not share its batch with a command of another user.
+        is_private: bool,
     },
     /// The log thread has synced this group's writes up to this number.
     Persisted {

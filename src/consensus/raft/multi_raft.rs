@@ -11,12 +11,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::entry::LogWrite;
 use crate::id::{GroupId, Index, LogTime, NodeId};
-use crate::machine::batch::Operation;
 use crate::raft::config::{MultiRaftConfig, StepContext, without_drift};
 use crate::raft::early_messages::EarlyMessages;
 use crate::raft::group::{CopiedEntries, Group, ParkedGroup, ReceivedSnapshot};
 use crate::raft::input::{GroupStart, Input, ProposalId, ReadId};
 use crate::raft::output::{GroupStatus, Output, ProposeError, ReadError, ReadReady, SnapshotHead};
+use crate::raft::proposals::Proposal;
 use crate::raft::wake_queue::{self, WakeQueue};
 use crate::time::Now;
 
@@ -128,7 +128,9 @@ impl MultiRaft {
 
     fn take_in(&mut self, now: Now, input: Input, out: &mut Output) {
         match input {
-            Input::Propose { group, id, operation, bytes } => self.propose(group, id, operation, bytes, out),
+            Input::Propose { group, id, operation, bytes, is_private } => {
+                self.propose(group, Proposal { id, operation, bytes, is_private }, out)
+            }
             Input::Read { group, id, lease } => self.read(now, group, (id, lease), out),
             // A parked group waits for no write.
             Input::Persisted { group, .. } if self.is_parked(group) => {}
@@ -302,14 +304,8 @@ impl MultiRaft {
         }
     }
 
-    fn propose(
-        &mut self,
-        id: GroupId,
-        proposal: ProposalId,
-        operation: Operation,
-        bytes: usize,
-        out: &mut Output,
-    ) {
+    fn propose(&mut self, id: GroupId, proposal: Proposal, out: &mut Output) {
+        let Proposal { id: proposal_id, ref operation, bytes, .. } = proposal;
         let free_bytes = self.config.held_bytes_max.saturating_sub(self.held_bytes);
         let refusal = match resumed(&mut self.groups, id, &self.config, out) {
             Err(reason) => Err(reason.map_or(ProposeError::UnknownGroup, ProposeError::Quarantined)),
@@ -324,13 +320,13 @@ impl MultiRaft {
             Ok(group) => {
                 let before = group.held_bytes();
                 note(&mut self.touched, group, id);
-                let taken = group.propose(proposal, operation, bytes, &self.config);
+                let taken = group.propose(proposal, &self.config);
                 self.held_bytes += group.held_bytes() - before;
                 taken
             }
         };
         if let Err(error) = refusal {
-            out.refused.push((proposal, error));
+            out.refused.push((proposal_id, error));
         }
     }
 

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 
 use crate::id::{Index, Term};
 use crate::machine::batch::Operation;
+use crate::machine::principal::Principal;
 use crate::raft::config::MultiRaftConfig;
 use crate::raft::input::ProposalId;
 use crate::raft::output::ProposeError;
@@ -17,6 +18,17 @@ const OVERHEAD_BYTES: usize = 64;
 /// After a batch with at least this many operations, a smaller one waits until it is applied. With fewer
 /// clients, the wait would cost more than the larger batches save.
 const LARGE_BATCH_OPERATIONS: usize = 8;
+
+/// A private command looks for its user's batch among this many.
+const PASSED_BATCHES_MAX: usize = 64;
+
+/// The fields of [`Input::Propose`](super::Input::Propose) for one group.
+pub(super) struct Proposal {
+    pub(super) id: ProposalId,
+    pub(super) operation: Operation,
+    pub(super) bytes: usize,
+    pub(super) is_private: bool,
+}
 
 /// A batch that has not gone into the log yet.
 #[derive(Debug, Default)]
@@ -31,6 +43,10 @@ pub(super) struct PendingBatch {
     is_alone: bool,
     /// Whether the machine may be blocked until the batch is in the log.
     unblocks_machine: bool,
+    /// The user of its private commands.
+    private_user: Option<String>,
+    /// Whether it also has operations that are not private.
+    is_mixed: bool,
 }
 
 /// A batch in the log whose outcome is unknown.
@@ -71,8 +87,9 @@ impl PendingBatch {
         self.bytes + self.ids.len() * OVERHEAD_BYTES
     }
 
-    fn has_room_for(&self, bytes: usize, config: &MultiRaftConfig) -> bool {
+    fn has_room_for(&self, bytes: usize, private_user: Option<&String>, config: &MultiRaftConfig) -> bool {
         !self.is_alone
+            && self.private_user.as_ref().zip(private_user).is_none_or(|(own, other)| own == other)
             && self.ids.len() < config.batch_operations_max
             && self.bytes + bytes <= config.batch_bytes_max
     }
@@ -104,11 +121,10 @@ impl Proposals {
     /// commands that count against them may never be applied.
     pub(super) fn gather(
         &mut self,
-        id: ProposalId,
-        operation: Operation,
-        bytes: usize,
+        proposal: Proposal,
         config: &MultiRaftConfig,
     ) -> Result<(), ProposeError> {
+        let Proposal { id, operation, bytes, is_private } = proposal;
         if bytes > config.batch_bytes_max {
             return Err(ProposeError::TooLarge { bytes, bytes_max: config.batch_bytes_max });
         }
@@ -121,6 +137,8 @@ impl Proposals {
                 bytes,
                 is_alone: true,
                 unblocks_machine: true,
+                private_user: None,
+                is_mixed: true,
             });
             return Ok(());
         }
@@ -129,19 +147,46 @@ impl Proposals {
             return Err(ProposeError::Overloaded { held_bytes: self.held_bytes, bytes_max });
         }
         let is_alone = operation.is_alone();
-        if is_alone || !self.gathered.back().is_some_and(|last| last.has_room_for(bytes, config)) {
+        let private_user = is_private.then_some(&operation.user);
+        let fits = |position: &usize| {
+            !is_alone && self.gathered[*position].has_room_for(bytes, private_user, config)
+        };
+        let position = self.batch_for(private_user).filter(fits);
+        if position.is_none() {
             // Operations are large, and the batch is probably as long as the last one.
             let operations =
                 Vec::with_capacity(if self.gathered.is_empty() { self.last_operations } else { 0 });
             self.gathered.push_back(PendingBatch { operations, is_alone, ..PendingBatch::default() });
         }
-        if let Some(last) = self.gathered.back_mut() {
-            last.ids.push(id);
-            last.operations.push(operation);
-            last.bytes += bytes;
+
+        let position = position.unwrap_or(self.gathered.len() - 1);
+        let batch = &mut self.gathered[position];
+        if batch.private_user.is_none() {
+            batch.private_user = private_user.cloned();
         }
+        batch.is_mixed |= !is_private;
+        batch.ids.push(id);
+        batch.operations.push(operation);
+        batch.bytes += bytes;
         self.held_bytes += cost;
         Ok(())
+    }
+
+    /// The position of the batch that an operation may join: the last one. A private command may pass the
+    /// private commands of other users, because none of them has an outcome yet.
+    fn batch_for(&self, private_user: Option<&String>) -> Option<usize> {
+        let last = self.gathered.len().checked_sub(1)?;
+        let Some(user) = private_user else { return Some(last) };
+
+        // By the name, since a user's roles may change within a stream, whose order must hold.
+        let name = Principal::of(user).name;
+        let may_pass = |batch: &PendingBatch| {
+            !batch.is_mixed
+                && batch.private_user.as_ref().is_some_and(|other| Principal::of(other).name != name)
+        };
+        let passed =
+            self.gathered.iter().rev().take(PASSED_BATCHES_MAX).position(|batch| !may_pass(batch))?;
+        Some(last - passed)
     }
 
     /// Takes the next batch that is due. Unless there `is_room`, only one that unblocks the machine.
@@ -260,11 +305,28 @@ mod tests {
     use super::*;
     use crate::id::NodeId;
 
+    fn command(id: u64, user: &str, is_private: bool) -> Proposal {
+        let operation = Operation { user: user.into(), ..Operation::command(Bytes::new()) };
+        Proposal { id: ProposalId(id), operation, bytes: 0, is_private }
+    }
+
+    #[test]
+    fn private_commands_join_their_users_batch_and_pass_only_private_ones() {
+        let (mut proposals, config) = (Proposals::default(), MultiRaftConfig::new(NodeId(1), 1));
+        for (id, user) in (0..).zip(["", "ann", "bob", "ann", "bob", "cy", "", "ann", "cy"]) {
+            proposals.gather(command(id, user, !user.is_empty()), &config).unwrap();
+        }
+
+        let batches = std::iter::from_fn(|| proposals.next_batch(true));
+        let ids = Vec::from_iter(batches.map(|batch| Vec::from_iter(batch.ids.iter().map(|id| id.0))));
+        assert_eq!(ids, [vec![0, 1, 3], vec![2, 4], vec![5, 6, 8], vec![7]]);
+    }
+
     #[test]
     fn no_batch_waits_for_one_of_an_earlier_leadership() {
         let (mut proposals, config) = (Proposals::default(), MultiRaftConfig::new(NodeId(1), 1));
         proposals.sent(Index(9), Term(1), (0..100).map(ProposalId).collect(), 0);
-        proposals.gather(ProposalId(100), Operation::command(Bytes::new()), 0, &config).unwrap();
+        proposals.gather(command(100, "", false), &config).unwrap();
         assert!(proposals.next_batch(true).is_none());
         proposals.mark_uncertain(0);
         assert_eq!(proposals.next_batch(true).unwrap().ids, [ProposalId(100)]);

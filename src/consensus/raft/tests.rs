@@ -32,7 +32,7 @@ fn new_group(group: GroupId) -> GroupStart {
 
 fn propose(group: GroupId, id: u64) -> Input {
     let operation = Operation::command(Bytes::from(format!("command {id}")));
-    Input::Propose { group, id: ProposalId(id), operation, bytes: 20 }
+    Input::Propose { group, id: ProposalId(id), operation, bytes: 20, is_private: false }
 }
 
 fn read(id: u64) -> Input {
@@ -152,7 +152,7 @@ fn a_full_batch_does_not_wait_for_a_larger_one() {
     let first = bench.propose(0..10);
     bench.sync(&first);
     let operation = Operation::command(Bytes::new());
-    let large = Input::Propose { group: G, id: ProposalId(10), operation, bytes: 200 };
+    let large = Input::Propose { group: G, id: ProposalId(10), operation, bytes: 200, is_private: false };
     assert_eq!(bench.handle([large, propose(G, 11)]).proposed[0].ids, ids(10..11));
 }
 
@@ -173,7 +173,13 @@ fn batches_respect_their_limits_and_the_order_of_commands() {
     assert_eq!(out.log.iter().map(|write| write.entries.len()).sum::<usize>(), 3, "in one write");
     assert_eq!(out.log.len(), 1);
     let operation = Operation::command(Bytes::new());
-    let out = bench.handle([Input::Propose { group: G, id: ProposalId(50), operation, bytes: 101 }]);
+    let out = bench.handle([Input::Propose {
+        group: G,
+        id: ProposalId(50),
+        operation,
+        bytes: 101,
+        is_private: false,
+    }]);
     assert_eq!(out.refused, [(ProposalId(50), ProposeError::TooLarge { bytes: 101, bytes_max: 100 })]);
 }
 
@@ -318,7 +324,8 @@ fn a_verdict_goes_into_the_log_whatever_waits_for_the_machine() {
         ..ExhaustionDecision::default()
     }));
     let bytes = operation.size();
-    let out = bench.handle([Input::Propose { group: G, id: ProposalId(9), operation, bytes }]);
+    let out =
+        bench.handle([Input::Propose { group: G, id: ProposalId(9), operation, bytes, is_private: false }]);
     assert_eq!((&out.refused[..], &out.proposed[0].ids[..]), (&[][..], &[ProposalId(9)][..]));
     // Everything is committed and applied: the third command follows.
     let out = bench.sync(&out);

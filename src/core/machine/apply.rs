@@ -1,13 +1,13 @@
 //! Applies one batch: from (batch, guest, view of the state) to (outcomes, writes, events, revision, hash).
 //!
 //! Inputs run one by one, each with a savepoint. A refusal rolls its own input back. A trap makes the
-//! instance unusable: a stored machine's batch is then run again with a fresh instance for every input, so
-//! that only the faulty one fails; a resident machine is rebuilt by [`resident`](super::resident), which then
-//! skips the faulty input.
+//! instance unusable: a resident machine is then rebuilt by [`resident`](super::resident), which skips the
+//! faulty input.
 //!
-//! The host also undoes a command that the guest accepted, if it exceeds a limit on the state. The guest does
-//! not learn of it, and may have cached the undone writes, so the next input gets a fresh instance. So does
-//! the input after a refusal that undid changes.
+//! Each input of a stored machine begins pristine, unless [`isolation`](super::isolation) lets it share an
+//! instance. After a trap, a batch with shared instances runs again without sharing, so that only the faulty
+//! input fails. A shared instance may also have cached writes that are undone, by a refusal or by a limit on
+//! the state. So the next input gets a pristine one.
 //!
 //! An input that runs out of fuel or stack may complete on another replica. The batch then has no effect here
 //! until the log has a decision, which comes back as a [`BatchPlan`].
@@ -188,9 +188,8 @@ struct Terms<'a> {
 
 /// The instances in which the inputs of a batch run.
 enum Runner<'a> {
-    /// A stored machine: the inputs share a fresh `instance`, until the host undoes one or the caller
-    /// changes. After a trap they run `one_by_one`, each in a fresh instance, and `calls` does not count
-    /// them.
+    /// A stored machine. `calls` counts its inputs from the first that may share its `instance`. After a trap
+    /// they run `one_by_one`, each in a pristine instance.
     Stored { guest: &'a mut dyn Guest, instance: Option<Box<dyn Instance>>, calls: u32, one_by_one: bool },
     /// A resident machine: its one instance.
     Resident { instance: &'a mut dyn Instance },
@@ -341,9 +340,6 @@ impl<'a> BatchRun<'a> {
         applied_state.hash = chain::next(&applied_state, &outcomes, &writes);
         self.undo_index.seal(applied_state.hash);
         let one_by_one = matches!(self.runner, Runner::Stored { one_by_one: true, .. });
-        if let Runner::Stored { guest, instance: Some(instance), .. } = self.runner {
-            guest.retire(instance);
-        }
         Ok(Applied { outcomes, writes, head: applied_state, notes: self.notes, one_by_one })
     }
 
@@ -708,16 +704,24 @@ impl<'a> BatchRun<'a> {
     /// Calls the guest in the instance that the runner has for this input. Also returns whether the call
     /// overflowed its stack.
     pub(super) fn call(&mut self, context: Context, input: &Input) -> Result<(Ending, bool), Abort> {
-        if matches!(self.runner, Runner::Stored { instance: Some(_), .. }) && self.is_isolated()? {
+        let is_pristine = self.begins_pristine()?;
+        if is_pristine
+            || matches!(self.runner, Runner::Stored { instance: Some(_), .. }) && self.is_isolated()?
+        {
             self.drop_instance();
         }
+
         let mut call_state = self.call_state.take().expect("the call state is here between calls");
         call_state.begin(context);
         let budget_factor = self.terms.budget_factor;
         let mut own;
         let instance: &mut dyn Instance = match &mut self.runner {
             Runner::Stored { guest, instance, calls, one_by_one: false } => {
-                *calls += 1;
+                // If no input of the batch has shared an instance, a second run after a trap would be the
+                // same.
+                if !is_pristine || *calls > 0 {
+                    *calls += 1;
+                }
                 match instance {
                     Some(instance) => instance.as_mut(),
                     None => instance.insert(guest.instance_with(budget_factor)?).as_mut(),
@@ -762,7 +766,7 @@ impl<'a> BatchRun<'a> {
         }
     }
 
-    /// Lets the next input of a stored machine run in a fresh instance.
+    /// Lets the next input of a stored machine begin pristine.
     pub(super) fn drop_instance(&mut self) {
         // `calls` keeps counting: after a later trap, all inputs must run again one by one, as they do on a
         // replica that learns from the log to run them so.

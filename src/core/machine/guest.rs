@@ -138,8 +138,8 @@ fn not_created() -> Ending {
 
 /// A component that is ready to run.
 pub trait Guest: Send {
-    /// Creates an instance with the component's initial memory. The answer of every call into it is a
-    /// function of the component, the call state and the calls before it.
+    /// Returns a pristine instance: one with the component's initial memory. The answer of every call into it
+    /// is a function of the component, the call state and the calls before it.
     fn instance(&mut self) -> Result<Box<dyn Instance>, Fault>;
 
     /// Creates an instance whose calls have `budget_factor` times the usual fuel, and a larger stack and
@@ -150,16 +150,11 @@ pub trait Guest: Send {
         Ok(instance)
     }
 
-    /// Takes back an instance after its batch. Dropping it takes time, and may be delayed until
-    /// [`prepare`](Guest::prepare), when no request waits.
-    fn retire(&mut self, instance: Box<dyn Instance>) {
-        drop(instance);
-    }
-
-    /// Creates the next instance ahead of its batch, if that saves time later.
+    /// Gets a pristine instance ready ahead of its batch, if that saves time later.
     fn prepare(&mut self) {}
 
-    /// Drops a retired instance, without creating the next one.
+    /// Rewinds or drops the last batch's instance, without creating another one. That takes time, so it waits
+    /// until the batch's requests have their answers.
     fn release(&mut self) {}
 
     /// The key of the store that a command will probably read, if that is cheap to tell. Only a hint.

@@ -1,11 +1,11 @@
 //! Decides which inputs of a stored machine share an instance, and with it the guest's globals.
 //!
-//! From cluster version 11 on, an instance that has served a stranger serves nobody else, whatever the guest
-//! asks for: arguments and rows are as private as a name. An input that no client has sent has an instance of
-//! its own. Earlier batches follow `leak_check`.
+//! From cluster version 12 on, none do, unless an operator has chosen [`InstanceRule::Shared`]. The rule is
+//! the row `Vi` of `Table::Leases`, which a rollback of the state keeps.
 //!
-//! An operator can choose another [`InstanceRule`]. It is the row `Vi` of `Table::Leases`, which a rollback
-//! of the state keeps.
+//! All else here serves the batches of earlier versions, and must not change. In version 11, an instance that
+//! has served a stranger serves nobody else, and an input that no client has sent has an instance of its own.
+//! Earlier batches follow `leak_check`.
 
 use bytes::Bytes;
 
@@ -25,10 +25,10 @@ pub const ISOLATION_ROW: &[u8] = prefixes::ISOLATION;
 /// The calls of a machine that may share an instance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum InstanceRule {
-    /// Those of one end user, or those of the cluster's users.
+    /// None. Before cluster version 12: those of one end user, or those of the cluster's users.
     #[default]
     SeparateStrangers,
-    /// None.
+    /// None, in any version. Only earlier releases set it.
     Isolated,
     /// All. From cluster version 11 on.
     Shared,
@@ -47,7 +47,8 @@ impl InstanceRule {
         }
     }
 
-    fn row(self) -> Option<Bytes> {
+    /// The value of the row.
+    pub fn row(self) -> Option<Bytes> {
         match self {
             InstanceRule::SeparateStrangers => None,
             InstanceRule::Isolated => Some(Bytes::from_static(&[1])),
@@ -110,7 +111,16 @@ impl BatchRun<'_> {
         };
         self.host_rows().0.put(Table::Leases, ISOLATION_ROW.to_vec(), rule.row());
         self.isolation.rule = Some(rule);
+        if self.version >= ClusterVersion::PRISTINE {
+            self.drop_instance();
+        }
         Ok(done())
+    }
+
+    /// Whether the next input begins pristine, by the rule of cluster version 12.
+    pub(super) fn begins_pristine(&mut self) -> Result<bool, Fault> {
+        let has_rule = self.version >= ClusterVersion::PRISTINE && !self.is_resident();
+        Ok(has_rule && self.instance_rule()? != InstanceRule::Shared)
     }
 
     /// Whether every input gets a fresh instance.
@@ -127,6 +137,9 @@ impl BatchRun<'_> {
     /// Sets the caller of an operation's inputs. Only a command has a known one: a timer, a reply, a message
     /// or the end of a lease may carry the data of any user, through other machines too.
     pub(super) fn run_for_caller_of(&mut self, operation: &Operation) {
+        if self.version >= ClusterVersion::PRISTINE {
+            return;
+        }
         self.isolation.next = match operation.act {
             Some(Act::Command(_)) => InputCaller::of(&operation.user),
             _ => InputCaller::Unknown,
@@ -148,6 +161,9 @@ impl BatchRun<'_> {
         context: Context,
         input: &Input,
     ) -> Result<(Ending, bool), Abort> {
+        if self.version >= ClusterVersion::PRISTINE {
+            return self.call(context, input);
+        }
         if !self.separates_strangers() {
             return self.checked_call(context, input);
         }

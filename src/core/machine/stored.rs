@@ -128,14 +128,14 @@ impl Stored {
         &mut self.plans
     }
 
-    /// Creates the next batch's instance ahead of time. It is used if that batch runs in the same component.
+    /// Gets the next batch's instance ready. It is used if that batch runs in the same component.
     pub fn prepare(&mut self) {
         if let Some((_, guest)) = &mut self.present {
             guest.prepare();
         }
     }
 
-    /// Drops the last batch's instance, without creating the next one.
+    /// Rewinds or drops the last batch's instance, without creating another one.
     pub fn release(&mut self) {
         if let Some((_, guest)) = &mut self.present {
             guest.release();

@@ -115,14 +115,6 @@ impl NativeInstance {
     }
 }
 
-impl Drop for NativeInstance {
-    fn drop(&mut self) {
-        if let Some(instance) = self.instance.take() {
-            self.component.lock().retire(instance);
-        }
-    }
-}
-
 impl Instance for NativeInstance {
     fn apply(&mut self, mut call_state: CallState, context: Context, input: &Input) -> (CallState, Ending) {
         if let Input::Command(command) = input

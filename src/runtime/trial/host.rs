@@ -22,6 +22,7 @@ use crate::machine::call::{CallState, LogLine};
 use crate::machine::event::{self, Event};
 use crate::machine::failed_inputs;
 use crate::machine::guest::{Components, Ending, Guest, QueryView, Unready, World};
+use crate::machine::isolation::{ISOLATION_ROW, InstanceRule};
 use crate::machine::lease::{self, Lease};
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt, Refusal};
 use crate::machine::resident::{Halt, Reader, Resident, RoundTrip, Sink};
@@ -197,6 +198,11 @@ impl Host {
             now_ms,
             user: String::new(),
         }
+    }
+
+    /// Lets the inputs of a batch share an instance, without taking a place in the log.
+    pub(super) fn share_instances(&mut self) {
+        Arc::make_mut(&mut self.rows).put(Table::Leases, ISOLATION_ROW.into(), InstanceRule::Shared.row());
     }
 
     /// Creates the machine with its configuration, as its first input.
@@ -610,7 +616,7 @@ impl Behavior {
 
 /// The sources of a component's instances: for inputs, and for the queries of a stored machine.
 fn guests(component: &LoadedComponent, profile: GuestProfile) -> (MakeGuest, QueryPool) {
-    let queries = component.queries_within(profile.seed, profile.memory_bytes_in(component));
+    let queries = component.queries_within(profile.seed, profile.memory_bytes_in(component), Arc::default());
     let component = component.clone();
     (Arc::new(move || profile.guest(&component)), queries)
 }

@@ -6,9 +6,12 @@ use std::borrow::Cow;
 
 use wasm_encoder::{
     ComponentExportKind, ComponentExportSection, ComponentInstanceSection, ComponentSection, Encode,
+    SectionId,
 };
 use wasmparser::types::Types;
-use wasmparser::{BinaryReader, BinaryReaderError, Parser, ValidPayload, Validator};
+use wasmparser::{
+    BinaryReader, BinaryReaderError, FromReader, Parser, SectionLimited, ValidPayload, Validator,
+};
 
 use super::engine;
 
@@ -32,6 +35,19 @@ pub fn sections(binary: &[u8]) -> Result<Vec<(u8, &[u8])>, BinaryReaderError> {
 pub fn section(binary: &[u8], id: impl Into<u8>) -> Result<Option<&[u8]>, BinaryReaderError> {
     let wanted = id.into();
     Ok(sections(binary)?.into_iter().find(|(id, _)| *id == wanted).map(|(_, content)| content))
+}
+
+/// Reads the entries of a section, from its content.
+pub fn entries<'a, T: FromReader<'a>>(content: &'a [u8]) -> Result<Vec<T>, BinaryReaderError> {
+    SectionLimited::new(BinaryReader::new(content, 0))?.into_iter().collect()
+}
+
+/// Reads the entries of a core module's section. A missing section has none.
+pub fn entries_in<'a, T: FromReader<'a>>(
+    module: &'a [u8],
+    id: SectionId,
+) -> Result<Vec<T>, BinaryReaderError> {
+    section(module, id)?.map_or(Ok(Vec::new()), entries)
 }
 
 /// Appends a section to a binary.

@@ -30,6 +30,7 @@ use wit_component::ComponentEncoder;
 pub use self::cache::CodeCache;
 pub use self::local::LocalCompiler;
 use super::engine::{self, Codegen};
+use super::rewind::rewindable;
 use super::{binary, heap};
 use crate::memory::{self, ChildMemory, Shortage};
 use crate::priority;
@@ -185,6 +186,9 @@ fn precompile(component: &[u8], codegen: Codegen) -> Result<Vec<u8>, CompileErro
     let compiled = match wasmparser::Parser::is_core_wasm(component) {
         // A part of a component: see `shared`.
         true => engine.precompile_module(component),
+        false if codegen == Codegen::Optimised => {
+            engine.precompile_component(&heap::marked(&rewindable(component)))
+        }
         false => engine.precompile_component(&heap::marked(component)),
     };
     compiled.map_err(|e| refused(format!("{e:#}")))

@@ -18,14 +18,18 @@ use wasmtime::{
 };
 
 use super::epoch::{Ticker, UnderWay};
-use super::heap;
 use super::limits::{self, InstancePermit, Memories};
+use super::{heap, rewind};
 use crate::error::Fault;
 use crate::limit::{Limit, Permit};
 use crate::memory::{self, Share};
 
 /// The version of wasmtime that `Cargo.toml` pins. A test compares the two.
 pub const WASMTIME_VERSION: &str = "48.0.12";
+
+/// Names the exports that the compiler adds to components. Change it with them, so that nodes and caches
+/// compile their components again.
+pub(super) const ADDITIONS: &str = "rewinding";
 
 /// Stack of one call into a guest, in bytes. The calling thread needs about as much again for the host: 2 MiB
 /// in total, which is Rust's default.
@@ -96,12 +100,12 @@ const FEATURES_OFF: WasmFeatures = WasmFeatures::RELAXED_SIMD
 /// values from one part's memory to the other's. Uploaded core modules may not use them.
 const ADAPTER_FEATURES: WasmFeatures = WasmFeatures::MULTI_MEMORY;
 
-/// The most bytes of written pages that a slot of the pool keeps after use, so that the next instance in it
-/// starts without page faults. A batch of a Python machine writes about 2 MiB.
-const KEPT_BYTES_MAX: usize = 8 << 20;
+/// The most bytes of written pages that a rewound memory keeps, or a slot of the pool after use, so that the
+/// next call has no page faults. A batch of a Python machine writes about 2 MiB.
+pub(super) const KEPT_BYTES_MAX: usize = 8 << 20;
 
-/// The same if the kernel cannot list the written pages (Linux before 6.7). This many bytes are then reset
-/// after every use, written or not.
+/// The same for a slot, if the kernel cannot list the written pages (Linux before 6.7). This many bytes are
+/// then reset after every use, written or not.
 const KEPT_BYTES_MAX_WITHOUT_SCAN: usize = 512 << 10;
 
 /// The same for a table. That of a Python machine has 45 KiB.
@@ -146,11 +150,18 @@ pub struct EngineSettings {
     pub instances_max: u32,
     /// How many of them may be kept warm for queries, for all machines together.
     pub query_instances_max: u32,
+    /// Whether used instances are rewound. Fresh ones give the same results.
+    pub rewinds: bool,
 }
 
 impl Default for EngineSettings {
     fn default() -> EngineSettings {
-        EngineSettings { memory_bytes_max: 256 << 20, instances_max: 4_096, query_instances_max: 1_024 }
+        EngineSettings {
+            memory_bytes_max: 256 << 20,
+            instances_max: 4_096,
+            query_instances_max: 1_024,
+            rewinds: true,
+        }
     }
 }
 
@@ -198,8 +209,8 @@ struct EngineState {
     warm: limits::InstanceLimit,
     warm_bytes: Limit,
     prepared_bytes: Limit,
-    /// The most bytes that a slot of the pool keeps after use.
-    kept_bytes_max: usize,
+    /// Whether its instances can be rewound: they are in the pool, and the computer has passed the test.
+    rewinds: bool,
     /// Whether all calls must end as soon as possible. Shared with the engines with larger stacks.
     interrupted: Arc<AtomicBool>,
     ticker: Ticker,
@@ -258,11 +269,11 @@ impl Engine {
             true => KEPT_BYTES_MAX,
             false => KEPT_BYTES_MAX_WITHOUT_SCAN,
         };
-        config.allocation_strategy(match codegen {
-            Codegen::Optimised if stack_factor == 1 => {
-                InstanceAllocationStrategy::Pooling(pool(&settings, kept_bytes_max))
-            }
-            _ => InstanceAllocationStrategy::OnDemand,
+        let is_pooled = codegen == Codegen::Optimised && stack_factor == 1;
+        config.allocation_strategy(if is_pooled {
+            InstanceAllocationStrategy::Pooling(pool(&settings, kept_bytes_max))
+        } else {
+            InstanceAllocationStrategy::OnDemand
         });
         let engine = wasmtime::Engine::new(&config).map_err(|e| {
             Fault::new(format!(
@@ -290,7 +301,7 @@ impl Engine {
                 warm: limits::InstanceLimit::new(settings.query_instances_max),
                 warm_bytes: Limit::new(Share::IdleInstances.planned_bytes()),
                 prepared_bytes: Limit::new(Share::PreparedInstances.planned_bytes()),
-                kept_bytes_max,
+                rewinds: is_pooled && settings.rewinds && rewind::reveals_writes(),
                 interrupted,
                 ticker,
             }),
@@ -350,13 +361,17 @@ impl Engine {
         self.shared.codegen
     }
 
+    pub(super) fn rewinds(&self) -> bool {
+        self.shared.rewinds
+    }
+
     pub(super) fn wasmtime(&self) -> &wasmtime::Engine {
         &self.shared.engine
     }
 
     /// Takes the permits for an instance that is created ahead of its batch, if they are free.
     pub(super) fn permit_prepared(&self, memories: Memories) -> Option<(InstancePermit, Permit)> {
-        let kept_bytes = memories.count * memories.initial_bytes_max.min(self.shared.kept_bytes_max);
+        let kept_bytes = memories.count * memories.initial_bytes_max.min(KEPT_BYTES_MAX);
         let bytes = take_bytes(&self.shared.prepared_bytes, Share::PreparedInstances, kept_bytes)?;
         Some((self.shared.prepared.take_for(memories)?, bytes))
     }
@@ -411,7 +426,7 @@ fn stack_bytes(codegen: Codegen, factor: u32) -> usize {
 
 /// Returns the fingerprint of an engine. It does not depend on `settings`, which do not change the code.
 pub fn fingerprint(_settings: &EngineSettings) -> String {
-    let text = format!("{}; features {:x}", std::env::consts::ARCH, FEATURES.bits());
+    let text = format!("{}; features {:x}; {ADDITIONS}", std::env::consts::ARCH, FEATURES.bits());
     format!("{WASMTIME_VERSION}_{}", &blake3::hash(text.as_bytes()).to_hex()[..16])
 }
 
@@ -563,7 +578,7 @@ mod tests {
 
         let (large, script) = (engine(1_024), Memories { count: 1, initial_bytes_max: 20 << 20 });
         let prepared = Vec::from_iter(std::iter::from_fn(|| large.permit_prepared(script))).len();
-        assert_eq!(prepared, (Share::PreparedInstances.bytes() / large.shared.kept_bytes_max).min(256));
+        assert_eq!(prepared, (Share::PreparedInstances.bytes() / KEPT_BYTES_MAX).min(256));
     }
 
     #[test]

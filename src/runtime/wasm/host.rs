@@ -265,9 +265,8 @@ fn link_profile(linker: &mut Linker<Data>) -> Result<()> {
     })
 }
 
-/// Reads a part of the call's sender. From now on, the instance may remember it.
+/// Reads a part of the call's sender.
 fn of_principal<R>(data: &mut Data, read: impl FnOnce(Principal) -> R) -> Result<R> {
-    data.knows_user = true;
     let part = data.call_state()?.ask_for_user().map(read);
     data.trap(part)
 }

@@ -5,6 +5,7 @@
 //! instance that trapped is never called again. Text in an ending is for this node's log; `machine` turns
 //! endings into fixed codes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +13,8 @@ use wasmtime::{Store, Trap, UpdateDeadline};
 
 use super::bindings::{resident, stored};
 use super::engine::{EPOCH_MS, Engine, EngineSettings};
+use super::factory::FreshReason;
+use super::guest::InstanceShelf;
 use super::heap;
 use super::limits::{
     HANDLES_MAX, HOSTCALL_BYTES_MAX, INPUT_FUEL, INSTANTIATION_FUEL_MAX, InstancePermit, Limiter, QUERY_FUEL,
@@ -19,13 +22,14 @@ use super::limits::{
 };
 use super::module::{Exports, LoadedComponent};
 use super::parts::continue_query;
+use super::rewind::{HandleStack, Rewinder, Template};
 use super::store_data::{Data, Returned};
 use super::wasi::{RandomScope, Wasi};
 use crate::error::Fault;
 use crate::limit::Permit;
 use crate::machine::call::CallState;
 use crate::machine::call::limits::{ANSWER_BYTES_MAX, REFUSAL_BYTES_MAX};
-use crate::machine::guest::{Ending, Guest, Input, Instance, QueryView};
+use crate::machine::guest::{Ending, Input, Instance, QueryView, World};
 use crate::machine::observation::BLANK_VIEW;
 use crate::machine::outcome::{Context, Refusal};
 use crate::machine::settings::Setting;
@@ -35,6 +39,9 @@ use stored::statehouse::machine::types as wit;
 /// A deadline that is never reached: for inputs, which only fuel may end, because replicas agree on fuel and
 /// not on time.
 const NO_DEADLINE: u64 = 1 << 62;
+
+/// For the exports that rewinding adds, which have no loops.
+const REWIND_BUDGET: Budget = Budget { fuel: u64::MAX, epoch_ticks: NO_DEADLINE };
 
 /// The result of `save` and `restore`, with the guest's own error.
 type SnapshotResult = wasmtime::Result<Result<(), String>>;
@@ -95,98 +102,42 @@ impl Default for GuestSettings {
     }
 }
 
-/// The component of one machine, which creates its instances.
-pub struct WasmGuest {
-    module: LoadedComponent,
-    seed: [u8; 32],
-    settings: GuestSettings,
-    /// An instance that was created ahead of its batch.
-    prepared: Option<(Live, (InstancePermit, Permit))>,
-    /// The instance of the last batch, until there is time to drop it.
-    retired: Option<Box<dyn Instance>>,
-}
-
-impl WasmGuest {
-    pub(super) fn new(module: LoadedComponent, seed: [u8; 32], settings: GuestSettings) -> WasmGuest {
-        WasmGuest { module, seed, settings, prepared: None, retired: None }
-    }
-
-    /// Returns a new instance, with its concrete type.
-    pub fn fresh(&mut self) -> Result<WasmInstance, Fault> {
-        let live = match self.prepared.take() {
-            Some((live, _)) => live,
-            None => self.make()?,
-        };
-        Ok(self.instance_of(self.module.clone(), live, 1))
-    }
-
-    fn instance_of(&self, module: LoadedComponent, live: Live, factor: u32) -> WasmInstance {
-        WasmInstance { live, module, seed: self.seed, settings: self.settings, factor, fuel_override: None }
-    }
-
-    fn make(&self) -> Result<Live, Fault> {
-        Live::make(&self.module, self.seed, self.settings.memory_bytes_max)
-    }
-}
-
-impl Guest for WasmGuest {
-    fn instance(&mut self) -> Result<Box<dyn Instance>, Fault> {
-        Ok(Box::new(self.fresh()?))
-    }
-
-    fn instance_with(&mut self, budget_factor: u32) -> Result<Box<dyn Instance>, Fault> {
-        if budget_factor == 1 {
-            return self.instance();
-        }
-        let module = self.module.with_stack(budget_factor)?;
-        let live = Live::make(&module, self.seed, self.settings.memory_bytes_max)?;
-        Ok(Box::new(self.instance_of(module, live, budget_factor)))
-    }
-
-    fn retire(&mut self, instance: Box<dyn Instance>) {
-        self.retired = Some(instance);
-    }
-
-    fn release(&mut self) {
-        self.retired = None;
-    }
-
-    /// Does nothing if the node has reached its limit on prepared instances, or if instantiation fails: the
-    /// next batch then creates its own instance and reports the error.
-    fn prepare(&mut self) {
-        self.release();
-        if self.prepared.is_some() {
-            return;
-        }
-        if let Some(place) = self.module.engine().permit_prepared(self.module.memories())
-            && let Ok(live) = self.make()
-        {
-            self.prepared = Some((live, place));
-        }
-    }
-}
-
-/// One instance of a machine's component.
+/// One instance of a machine's component. Dropping it returns it to its guest.
 pub struct WasmInstance {
-    live: Live,
-    /// For the second part of a query, and for the call after one that has spent `live`.
-    module: LoadedComponent,
-    seed: [u8; 32],
+    /// `None` after no instance could take the place of a spent one.
+    live: Option<Live>,
+    shelf: Arc<InstanceShelf>,
     settings: GuestSettings,
     factor: u32,
     /// Replaces the machine's fuel for an input.
     fuel_override: Option<u64>,
 }
 
+impl Drop for WasmInstance {
+    fn drop(&mut self) {
+        if let Some(live) = self.live.take() {
+            self.shelf.put(live);
+        }
+    }
+}
+
 impl WasmInstance {
+    pub(super) fn new(
+        shelf: Arc<InstanceShelf>,
+        settings: GuestSettings,
+        factor: u32,
+    ) -> Result<WasmInstance, Fault> {
+        Ok(WasmInstance { live: Some(shelf.take()?), shelf, settings, factor, fuel_override: None })
+    }
+
     /// Fuel that the last call used: the same on every replica for the same calls into a new instance.
     pub fn fuel_used(&self) -> u64 {
-        self.live.fuel_used
+        self.live.as_ref().map_or(0, Live::fuel_used)
     }
 
     /// The size of its memories in bytes. A memory grows and never shrinks.
     pub fn memory_bytes(&self) -> usize {
-        self.live.memory_bytes()
+        self.live.as_ref().map_or(0, Live::memory_bytes)
     }
 
     /// Sets the fuel for later inputs. For checks of what a machine leaves behind when it runs out of fuel,
@@ -195,12 +146,30 @@ impl WasmInstance {
         self.fuel_override = Some(fuel);
     }
 
-    /// Replaces an instance that has served its only call.
-    fn renew(&mut self) -> Result<(), Fault> {
-        if matches!(self.live.exports, Exported::Spent) {
-            self.live = Live::make(&self.module, self.seed, self.settings.memory_bytes_max)?;
+    /// Makes a call. An instance that has served its only call is replaced first.
+    fn call(
+        &mut self,
+        call_state: CallState,
+        call: impl FnOnce(&mut Live, CallState) -> (CallState, Ending),
+    ) -> (CallState, Ending) {
+        if let Some(spent) = self.live.take_if(|live| matches!(live.exports, Exported::Spent)) {
+            self.shelf.put(spent);
         }
-        Ok(())
+        match self.live.take().map_or_else(|| self.shelf.take(), Ok) {
+            Ok(live) => call(self.live.insert(live), call_state),
+            Err(fault) => (call_state, Ending::Fault(fault)),
+        }
+    }
+
+    /// Runs one part of a query, which for a stored machine begins pristine.
+    fn query_part(&mut self, call_state: CallState, view: QueryView, request: &[u8]) -> (CallState, Ending) {
+        if self.shelf.factory.module.world() == World::Stored
+            && let Some(used) = self.live.take_if(|live| live.is_used)
+        {
+            self.shelf.put(used);
+        }
+        let budget = self.settings.query;
+        self.call(call_state, |live, call_state| live.query(call_state, view, request, budget))
     }
 
     /// Calls `save` or `restore`, within its time limit.
@@ -212,14 +181,15 @@ impl WasmInstance {
     ) -> (CallState, Ending) {
         let limit = self.settings.snapshot.saturating_mul(self.factor);
         let budget = Budget::of_time(limit);
-        let (call_state, ending) =
-            self.live.call(call_state, budget, 0, RandomScope::Snapshot, |exports, store| match exports {
+        let (call_state, ending) = self.call(call_state, |live, call_state| {
+            live.call(call_state, budget, 0, RandomScope::Snapshot, |exports, store| match exports {
                 Exported::Resident(exports) => Ok(match call(exports, store)? {
                     Ok(()) => Ending::Answer(Bytes::new()),
                     Err(message) => Ending::Refused(Refusal { code: 0, message: shortened(message) }),
                 }),
                 _ => Err(wasmtime::format_err!("a machine of the world stored has no snapshot of its own")),
-            });
+            })
+        });
         let ending = match ending {
             Ending::Exhausted(_) => {
                 Ending::Exhausted(format!("`{name}` exceeded its time limit of {} s", limit.as_secs_f32()))
@@ -253,13 +223,11 @@ pub fn peek_fuel_used() -> u64 {
 
 impl Instance for WasmInstance {
     fn apply(&mut self, call_state: CallState, context: Context, input: &Input) -> (CallState, Ending) {
-        if let Err(fault) = self.renew() {
-            return (call_state, Ending::Fault(fault));
-        }
         let fuel = self.fuel_override.or(call_state.input_fuel()).unwrap_or(self.settings.input_fuel);
         let budget = Budget { fuel: fuel.saturating_mul(self.factor.into()), epoch_ticks: NO_DEADLINE };
-        let (call_state, mut ending) = self.live.apply(call_state, context, input, budget);
-        INPUT_FUEL_USED.set(INPUT_FUEL_USED.get().wrapping_add(self.live.fuel_used));
+        let (call_state, mut ending) =
+            self.call(call_state, |live, call_state| live.apply(call_state, context, input, budget));
+        INPUT_FUEL_USED.set(INPUT_FUEL_USED.get().wrapping_add(self.fuel_used()));
         if let Ending::Exhausted(why) = &mut ending {
             let remedy = Setting::INPUT_FUEL.remedy(fuel);
             *why = shortened(format!("an input has {fuel} of fuel; {remedy}\n{why}"));
@@ -272,24 +240,16 @@ impl Instance for WasmInstance {
     }
 
     fn query(&mut self, call_state: CallState, view: QueryView, request: &[u8]) -> (CallState, Ending) {
-        if let Err(fault) = self.renew() {
-            return (call_state, Ending::Fault(fault));
-        }
-        let first = self.live.query(call_state, view, request, self.settings.query);
-        continue_query(first, |call_state| {
-            match Live::make(&self.module, self.seed, self.settings.memory_bytes_max) {
-                Ok(mut live) => live.query(call_state, view, request, self.settings.query),
-                Err(fault) => (call_state, Ending::Fault(fault)),
-            }
-        })
+        let first = self.query_part(call_state, view, request);
+        continue_query(first, |call_state| self.query_part(call_state, view, request))
     }
 
     fn was_full(&self) -> bool {
-        self.live.was_full()
+        self.live.as_ref().is_some_and(Live::was_full)
     }
 
     fn overflowed(&self) -> bool {
-        self.live.overflowed
+        self.live.as_ref().is_some_and(|live| live.overflowed)
     }
 
     fn save(&mut self, call_state: CallState) -> (CallState, Ending) {
@@ -314,6 +274,10 @@ pub(super) struct Live {
     /// Whether the last call trapped because its stack or its heap was full.
     overflowed: bool,
     has_heap: bool,
+    /// Whether it was called since it was last pristine.
+    is_used: bool,
+    /// Boxed, because an instance is moved for each input.
+    rewinder: Result<Box<Rewinder>, FreshReason>,
 }
 
 /// The exports of an instance, or the reason why it cannot be called.
@@ -348,7 +312,12 @@ impl Live {
         } else {
             Limiter::new(memory_bytes_max)
         };
-        let data = Data::new(limiter, Wasi::new(seed));
+        let mut data = Data::new(limiter, Wasi::new(seed));
+        let rewind_exports = module.rewind_exports();
+        if rewind_exports.is_ok() {
+            data.wasi.handles = HandleStack::followed();
+        }
+
         let mut store = Store::new(module.engine().wasmtime(), data);
         store.limiter(|data| &mut data.limiter);
         let engine = module.engine().clone();
@@ -357,8 +326,18 @@ impl Live {
         store.set_hostcall_fuel(HOSTCALL_BYTES_MAX);
         store.set_max_component_handles(HANDLES_MAX);
         set_budget(&mut store, Budget { fuel, epoch_ticks: NO_DEADLINE });
+
+        let mut rewinder = Err(FreshReason::Trap);
         let made = engine.on_its_stack(|| match module.exports() {
-            Exports::Stored(pre) => pre.instantiate(&mut store).map(Exported::Stored),
+            Exports::Stored(pre, indices) => {
+                let instance = pre.instantiate(&mut store)?;
+                set_budget(&mut store, REWIND_BUDGET);
+                rewinder = match rewind_exports {
+                    Ok(exports) => Ok(Box::new(Rewinder::new(instance, exports.clone(), &mut store)?)),
+                    Err(reason) => Err(reason),
+                };
+                indices.load(&mut store, &instance).map(Exported::Stored)
+            }
             Exports::Resident(pre) => pre.instantiate(&mut store).map(Exported::Resident),
         })?;
         let exports = match made {
@@ -376,7 +355,30 @@ impl Live {
             },
         };
         let overflowed = store.data().limiter.trapped_at().is_some();
-        Ok(Live { engine, store, exports, fuel_used: 0, overflowed, has_heap })
+        Ok(Live { engine, store, exports, fuel_used: 0, overflowed, has_heap, is_used: false, rewinder })
+    }
+
+    /// Makes the instance pristine again. After an error, it must be dropped.
+    pub fn rewind(
+        &mut self,
+        template: impl FnOnce() -> Result<Arc<Template>, FreshReason>,
+    ) -> Result<(), FreshReason> {
+        let rewinder = self.rewinder.as_mut().map_err(|reason| *reason)?;
+        match self.exports {
+            Exported::Stored(_) | Exported::Resident(_) => {}
+            Exported::Spent => return Err(FreshReason::Exit),
+            Exported::Broken(_) | Exported::Dead => return Err(FreshReason::Trap),
+        }
+
+        set_budget(&mut self.store, REWIND_BUDGET);
+        rewinder.rewind(&mut self.store, template)?;
+        self.is_used = false;
+        Ok(())
+    }
+
+    /// Turns a new instance into the template of others.
+    pub fn into_template(self, permits: (InstancePermit, Permit)) -> Result<Template, FreshReason> {
+        Template::new(&*self.rewinder?, self.store, permits)
     }
 
     /// Returns the reason why every call traps, if instantiation trapped.
@@ -455,6 +457,7 @@ impl Live {
         occasion: RandomScope,
         call: impl FnOnce(&Exported, &mut Store<Data>) -> wasmtime::Result<Ending> + Send,
     ) -> (CallState, Ending) {
+        self.is_used = true;
         match &self.exports {
             Exported::Broken(why) => return (call_state, Ending::Trapped(why.clone())),
             Exported::Dead | Exported::Spent => {
@@ -469,7 +472,10 @@ impl Live {
         data.call_state = Some(call_state);
         set_budget(&mut self.store, budget);
         let under_way = self.engine.call_begins();
-        let result = self.engine.on_its_stack(|| call(&self.exports, &mut self.store));
+        let result = self.engine.on_its_stack(|| match &mut self.rewinder {
+            Ok(rewinder) => rewinder.watch(|| call(&self.exports, &mut self.store)),
+            Err(_) => call(&self.exports, &mut self.store),
+        });
         let result = result.unwrap_or_else(|fault| {
             self.store.data_mut().fault = Some(fault);
             Err(wasmtime::format_err!("the call did not begin"))
@@ -499,9 +505,24 @@ impl Live {
         (call_state, ending)
     }
 
-    /// Whether any of its calls has asked for the user.
-    pub fn knows_user(&self) -> bool {
-        self.store.data().knows_user
+    /// The fuel of its last call.
+    pub fn fuel_used(&self) -> u64 {
+        self.fuel_used
+    }
+
+    /// Whether it was called since it was last pristine.
+    pub fn is_used(&self) -> bool {
+        self.is_used
+    }
+
+    /// The bytes of the written pages that its last rewind has kept.
+    pub fn private_bytes(&self) -> usize {
+        self.rewinder.as_ref().map_or(0, |rewinder| rewinder.private_bytes())
+    }
+
+    #[cfg(all(test, target_os = "linux"))]
+    pub fn rewinder(&self) -> &Rewinder {
+        self.rewinder.as_ref().unwrap()
     }
 
     /// Whether it can be called again.

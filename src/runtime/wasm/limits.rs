@@ -52,6 +52,9 @@ pub const COMPONENT_INSTANCE_BYTES_MAX: usize = 8 << 20;
 /// Handles to WASI resources that an instance may hold.
 pub const HANDLES_MAX: usize = 1_024;
 
+/// The memory that an idle instance counts at least, for the pages that it does not share with its module.
+pub(super) const IDLE_INSTANCE_BYTES: usize = 1 << 20;
+
 /// Describes everything above that an answer can depend on.
 pub fn description() -> String {
     format!(

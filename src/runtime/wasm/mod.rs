@@ -11,8 +11,10 @@
 //! - [`validate`]: checks a module before anything compiles it
 //! - [`describe`]: describes a component: its features, its WASI imports, the words in its data
 //! - [`compile`]: compiles modules, with limits, in a separate process
-//! - [`module`]: a loaded module, which is a compiled component; [`instance`]: one instance of it; [`query`]:
-//!   warm instances for queries; `parts`: the second part of a query with an access function
+//! - [`module`]: a loaded module, which is a compiled component; [`instance`]: one instance of it
+//! - `rewind`: makes a used instance pristine; `factory`: rewinds or replaces instances, and counts both
+//! - [`guest`]: the instances for a machine's inputs; [`query`]: those for its queries; `parts`: the second
+//!   part of a query with an access function
 //! - `shared`: compiles a component in parts, for development; `prepare`: rewrites components during a build;
 //!   `binary`: the sections that these rewrite
 //! - `heap`: the rules for WasmGC and exceptions; `cursors`: seals the cursors of pages
@@ -23,6 +25,7 @@
 pub mod compile;
 pub mod describe;
 pub mod engine;
+pub mod guest;
 pub mod instance;
 pub mod limits;
 pub mod module;
@@ -35,9 +38,11 @@ mod binary;
 mod bindings;
 mod cursors;
 mod epoch;
+mod factory;
 mod heap;
 mod host;
 mod parts;
+mod rewind;
 mod shared;
 mod store_data;
 mod wasi;
@@ -49,6 +54,7 @@ mod tests;
 
 pub use compile::Compiler;
 pub use engine::{Codegen, Engine, EngineSettings};
+pub use factory::InstanceCounts;
 pub use host::{OPTIONAL_IMPORTS, OptionalImport};
 pub use instance::{Budget, GuestSettings};
 pub use module::{LoadError, LoadedComponent};

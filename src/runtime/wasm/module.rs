@@ -3,16 +3,21 @@
 //! Promises: loads only code with the right checksum, digest and engine, and links it with the contract
 //! and the allowed part of WASI, and nothing else.
 
+use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use wasmtime::component::Linker;
+use parking_lot::Mutex;
+use wasmtime::component::{InstancePre, Linker};
 
 use super::bindings::{resident, stored};
 use super::engine::{DRAFT_MARK, Engine};
-use super::instance::{GuestSettings, Live, WasmGuest};
-use super::limits::{INSTANTIATION_FUEL, InstancePermit, Memories};
+use super::factory::{FreshReason, InstanceCounts, InstanceFactory};
+use super::guest::WasmGuest;
+use super::instance::{GuestSettings, Live};
+use super::limits::{IDLE_INSTANCE_BYTES, INSTANTIATION_FUEL, InstancePermit, Memories};
 use super::query::QueryPool;
+use super::rewind::{RewindExports, Template};
 use super::shared::{self, Parts};
 use super::store_data::Data;
 use super::{heap, host, wasi};
@@ -51,18 +56,31 @@ struct ModuleState {
     parts: Parts,
     exports: Exports,
     has_heap: bool,
+    memories: Memories,
+    /// `None` if its instances cannot be rewound.
+    rewind_exports: Option<Arc<RewindExports>>,
+    /// The templates that are in use, by their limit on memory: a start function can see a denied growth.
+    templates: Mutex<BTreeMap<usize, Weak<Template>>>,
 }
 
 impl ModuleState {
     fn new(engine: Engine, parts: Parts, exports: Exports) -> Arc<ModuleState> {
         let has_heap = parts.component.get_export_index(None, heap::MARK).is_some();
-        Arc::new(ModuleState { engine, parts, exports, has_heap })
+        Arc::new(ModuleState {
+            memories: Memories::of(&parts.component, has_heap),
+            rewind_exports: RewindExports::of(&parts.component),
+            templates: Mutex::default(),
+            engine,
+            parts,
+            exports,
+            has_heap,
+        })
     }
 }
 
 /// The component with its imports resolved and its exports found.
 pub(super) enum Exports {
-    Stored(stored::StoredPre<Data>),
+    Stored(InstancePre<Data>, stored::StoredIndices),
     Resident(resident::ResidentPre<Data>),
 }
 
@@ -124,7 +142,17 @@ impl LoadedComponent {
     /// Like [`Self::guest`], with its concrete type, whose instances report the fuel and memory that
     /// they used.
     pub fn wasm_guest(&self, seed: [u8; 32], settings: GuestSettings) -> WasmGuest {
-        WasmGuest::new(self.clone(), seed, settings)
+        self.counted_guest(seed, settings, Arc::default())
+    }
+
+    /// Like [`Self::wasm_guest`], and adds to the machine's `counts`.
+    pub fn counted_guest(
+        &self,
+        seed: [u8; 32],
+        settings: GuestSettings,
+        counts: Arc<InstanceCounts>,
+    ) -> WasmGuest {
+        WasmGuest::new(self.clone(), seed, settings, counts)
     }
 
     /// Like [`Self::guest`], for one instance whose work is optional. It counts as an idle one, so
@@ -144,25 +172,31 @@ impl LoadedComponent {
 
     /// Creates the pool of warm instances for the queries of one machine.
     pub fn queries(&self, seed: [u8; 32]) -> QueryPool {
-        self.queries_within(seed, self.engine().settings().memory_bytes_max)
+        self.queries_within(seed, self.engine().settings().memory_bytes_max, Arc::default())
     }
 
-    /// Creates such a pool whose instances have at most `memory_bytes_max` bytes of memory.
-    pub fn queries_within(&self, seed: [u8; 32], memory_bytes_max: usize) -> QueryPool {
-        QueryPool::new(self.clone(), seed, memory_bytes_max)
+    /// Creates such a pool whose instances have at most `memory_bytes_max` bytes of memory, and add to the
+    /// machine's `counts`.
+    pub fn queries_within(
+        &self,
+        seed: [u8; 32],
+        memory_bytes_max: usize,
+        counts: Arc<InstanceCounts>,
+    ) -> QueryPool {
+        QueryPool::new(InstanceFactory::new(self.clone(), seed, memory_bytes_max, counts))
     }
 
     /// The world that the module implements.
     pub fn world(&self) -> World {
         match self.shared.exports {
-            Exports::Stored(_) => World::Stored,
+            Exports::Stored(..) => World::Stored,
             Exports::Resident(_) => World::Resident,
         }
     }
 
     /// The linear memories of each of its instances.
     pub fn memories(&self) -> Memories {
-        Memories::of(&self.shared.parts.component, self.has_heap())
+        self.shared.memories
     }
 
     /// Whether it has a heap for WasmGC or exceptions.
@@ -177,6 +211,35 @@ impl LoadedComponent {
 
     pub(super) fn exports(&self) -> &Exports {
         &self.shared.exports
+    }
+
+    /// The exports that rewind its instances, or the reason why this node cannot do that.
+    pub(super) fn rewind_exports(&self) -> Result<&Arc<RewindExports>, FreshReason> {
+        if !self.engine().rewinds() {
+            return Err(FreshReason::Node);
+        }
+        self.shared
+            .rewind_exports
+            .as_ref()
+            .filter(|exports| !exports.is_futile())
+            .ok_or(FreshReason::Component)
+    }
+
+    /// The template for instances with this limit on memory. It counts as an idle instance.
+    pub(super) fn template(&self, memory_bytes_max: usize) -> Result<Arc<Template>, FreshReason> {
+        let mut templates = self.shared.templates.lock();
+        if let Some(template) = templates.get(&memory_bytes_max).and_then(Weak::upgrade) {
+            return Ok(template);
+        }
+
+        let engine = self.engine();
+        let permits = engine.permit_warm(self.memories()).zip(engine.permit_warm_bytes(IDLE_INSTANCE_BYTES));
+        let permits = permits.ok_or(FreshReason::Room)?;
+        // No instantiation sees the machine's seed.
+        let live = Live::make(self, [0; 32], memory_bytes_max).map_err(|_| FreshReason::Room)?;
+        let template = Arc::new(live.into_template(permits)?);
+        templates.insert(memory_bytes_max, Arc::downgrade(&template));
+        Ok(template)
     }
 }
 
@@ -199,7 +262,7 @@ fn link(engine: &Engine, parts: &Parts, world: World) -> wasmtime::Result<Export
     linker.define_unknown_imports_as_traps(component)?;
     let pre = linker.instantiate_pre(component)?;
     Ok(match world {
-        World::Stored => Exports::Stored(stored::StoredPre::new(pre)?),
+        World::Stored => Exports::Stored(pre.clone(), stored::StoredIndices::new(&pre)?),
         World::Resident => Exports::Resident(resident::ResidentPre::new(pre)?),
     })
 }

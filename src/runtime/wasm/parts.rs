@@ -6,7 +6,7 @@ use crate::machine::call::CallState;
 use crate::machine::guest::Ending;
 
 /// Continues a query whose first part has ended. If that has granted a verdict, `run_second` runs the rest in
-/// another instance. The log lines and the fuel are then those of both parts.
+/// a pristine instance. The log lines and the fuel are then those of both parts.
 pub(super) fn continue_query(
     (mut call_state, ending): (CallState, Ending),
     run_second: impl FnOnce(CallState) -> (CallState, Ending),

@@ -24,6 +24,7 @@ use wasmtime::{Module, Result, bail};
 use super::binary::{self, HEADER_BYTES};
 use super::compile::CompileError;
 use super::heap;
+use super::rewind::rewindable;
 
 /// A module with less code compiles in a few hundredths of a second, and stays in its component.
 const CODE_BYTES_MIN: usize = 32 << 10;
@@ -41,8 +42,10 @@ pub fn compile(
     component: &[u8],
     mut compile_part: impl FnMut(&[u8]) -> Result<Vec<u8>, CompileError>,
 ) -> Result<Vec<u8>, CompileError> {
+    // The compiler adds nothing to a component that imports its modules.
+    let whole = rewindable(component);
     let (rest, modules) =
-        split(component).map_err(|e| CompileError::Refused(format!("cannot split the component: {e:#}")))?;
+        split(&whole).map_err(|e| CompileError::Refused(format!("cannot split the component: {e:#}")))?;
     if modules.is_empty() {
         return compile_part(component);
     }

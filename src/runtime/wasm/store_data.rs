@@ -26,8 +26,6 @@ pub struct Data {
     pub position: String,
     /// Epochs that the current call may still run after its next epoch deadline.
     pub epochs_left: u64,
-    /// Whether any call of this instance has asked for its user.
-    pub knows_user: bool,
     /// The result with which the guest has ended the call through the interface `process`.
     pub exit: Option<Returned>,
 }
@@ -42,7 +40,6 @@ impl Data {
             fault: None,
             position: String::new(),
             epochs_left: 0,
-            knows_user: false,
             exit: None,
         }
     }

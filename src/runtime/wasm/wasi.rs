@@ -14,6 +14,7 @@
 use wasmtime::component::{ComponentType, Linker, LinkerInstance, Lower, Resource, ResourceType, WasmList};
 use wasmtime::{Result, bail};
 
+use super::rewind::{HandleKind, HandleStack};
 use super::store_data::{Caller, Data, charge_call};
 use crate::error::Fault;
 use crate::machine::call::limits::LOG_LINE_BYTES_MAX;
@@ -103,6 +104,9 @@ pub struct Wasi {
     random: Option<blake3::OutputReader>,
     /// Incomplete lines of standard output and error.
     lines: [Vec<u8>; 2],
+    /// Those that the instantiation has left. They count among the lines of a pristine instance's call.
+    initial_lines: [Vec<u8>; 2],
+    pub(super) handles: HandleStack,
     /// The end of what the current call wrote to standard error or logged as an error, which usually explains
     /// a trap. For diagnostics only; no outcome depends on it.
     last_words: Vec<u8>,
@@ -117,7 +121,9 @@ impl Wasi {
             time_ms: 0,
             occasion: RandomScope::Instantiation,
             random: None,
-            lines: [Vec::new(), Vec::new()],
+            lines: Default::default(),
+            initial_lines: Default::default(),
+            handles: HandleStack::default(),
             last_words: Vec::new(),
             is_go_crash: false,
         }
@@ -126,6 +132,17 @@ impl Wasi {
     /// Takes the place of the secret seed, for a machine without one.
     pub fn seed(&self) -> [u8; 32] {
         self.seed
+    }
+
+    /// Takes the present state as that of a pristine instance.
+    pub(super) fn keep_present(&mut self) {
+        self.initial_lines.clone_from(&self.lines);
+        self.handles.keep_present();
+    }
+
+    /// Returns to that state, except for the handles.
+    pub(super) fn rewind(&mut self) {
+        self.lines.clone_from(&self.initial_lines);
     }
 
     /// Begins a call.
@@ -244,14 +261,14 @@ fn random_stream(seed: &[u8; 32], occasion: RandomScope) -> blake3::OutputReader
     hasher.finalize_xof()
 }
 
-/// Standard output or error. Its number is the representation of the guest's handle.
+/// Standard output or error. Its number is the lowest bit in the representation of the guest's handle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stream {
     Stdout = 0,
     Stderr = 1,
 }
 
-/// `wasi:io/streams.output-stream`: its representation is a [`Stream`].
+/// `wasi:io/streams.output-stream`: its representation has a [`Stream`].
 pub struct OutputStream;
 /// `wasi:io/streams.input-stream`: always at its end.
 pub struct InputStream;
@@ -293,9 +310,9 @@ pub fn link(linker: &mut Linker<Data>, name: &str) -> Result<()> {
     link_used_resources(&mut instance, interface)?;
     match interface {
         "wasi:cli/environment" => link_environment(&mut instance),
-        "wasi:cli/stdin" => {
-            instance.func_wrap("get-stdin", |_: Caller, (): ()| Ok((Resource::<InputStream>::new_own(0),)))
-        }
+        "wasi:cli/stdin" => instance.func_wrap("get-stdin", |caller: Caller, (): ()| {
+            new_handle::<InputStream>(caller, HandleKind::InputStream, 0)
+        }),
         "wasi:cli/stdout" => link_stream(&mut instance, "get-stdout", Stream::Stdout),
         "wasi:cli/stderr" => link_stream(&mut instance, "get-stderr", Stream::Stderr),
         "wasi:cli/terminal-input" => resource::<Terminal>(&mut instance, "terminal-input"),
@@ -356,7 +373,15 @@ fn link_used_resources(instance: &mut LinkerInstance<Data>, interface: &str) -> 
 }
 
 fn resource<T: 'static>(instance: &mut LinkerInstance<Data>, name: &str) -> Result<()> {
-    instance.resource(name, ResourceType::host::<T>(), |_, _| Ok(()))
+    instance.resource(name, ResourceType::host::<T>(), |mut caller, representation| {
+        caller.data_mut().wasi.handles.note_drop(representation);
+        Ok(())
+    })
+}
+
+/// Makes a handle. A rewind must know of each, so no other function may.
+fn new_handle<T: 'static>(mut caller: Caller, kind: HandleKind, bit: u32) -> Result<(Resource<T>,)> {
+    Ok((Resource::new_own(caller.data_mut().wasi.handles.push(kind, bit)),))
 }
 
 fn link_environment(instance: &mut LinkerInstance<Data>) -> Result<()> {
@@ -370,7 +395,9 @@ fn link_terminal(instance: &mut LinkerInstance<Data>, name: &str) -> Result<()> 
 }
 
 fn link_stream(instance: &mut LinkerInstance<Data>, name: &str, stream: Stream) -> Result<()> {
-    instance.func_wrap(name, move |_: Caller, (): ()| Ok((Resource::<OutputStream>::new_own(stream as u32),)))
+    instance.func_wrap(name, move |caller: Caller, (): ()| {
+        new_handle::<OutputStream>(caller, HandleKind::OutputStream, stream as u32)
+    })
 }
 
 fn link_monotonic_clock(instance: &mut LinkerInstance<Data>) -> Result<()> {
@@ -461,13 +488,13 @@ fn link_streams(instance: &mut LinkerInstance<Data>) -> Result<()> {
 
 fn subscribe<T: 'static>(mut caller: Caller, _: (Resource<T>,)) -> Result<(Resource<Pollable>,)> {
     charge_call(&mut caller, 0)?;
-    Ok((Resource::new_own(0),))
+    new_handle(caller, HandleKind::Pollable, 0)
 }
 
 fn write(mut caller: Caller, (to, content): (Resource<OutputStream>, WasmList<u8>)) -> Result<Written> {
     charge_call(&mut caller, content.len())?;
     let bytes = content.as_le_slice(&caller).to_vec();
-    let stream = if to.rep() == Stream::Stderr as u32 { Stream::Stderr } else { Stream::Stdout };
+    let stream = if to.rep() & 1 == Stream::Stderr as u32 { Stream::Stderr } else { Stream::Stdout };
     let Data { call_state, wasi, .. } = caller.data_mut();
     wasi.print(call_state.as_mut(), stream, &bytes);
     Ok((Ok(()),))

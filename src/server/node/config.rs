@@ -140,6 +140,8 @@ pub struct NodeConfig {
     /// Limit on live instances of all machines. A quarter of them may be kept warm for queries. Each takes 4
     /// GiB of address space: lower it if one process runs many nodes.
     pub instances_max: u32,
+    /// Whether used instances are rewound. Fresh ones give the same results more slowly.
+    pub rewind: bool,
     /// Memory limit of the process that compiles a module.
     pub compile_memory_bytes_max: u64,
     /// Limit on the processor time of the process that compiles a module.
@@ -225,6 +227,7 @@ impl NodeConfig {
             query_time_ms: guests.query_time_ms,
             memory_bytes_max: to_usize(guests.memory_bytes_max),
             instances_max: guests.instances_max,
+            rewind: guests.rewind == 1,
             compile_memory_bytes_max: guests.compile_memory_bytes_max,
             compile_seconds_max: guests.compile_seconds_max,
         }
@@ -255,6 +258,7 @@ impl NodeConfig {
             memory_bytes_max: self.memory_bytes_max,
             instances_max: self.instances_max,
             query_instances_max: self.instances_max / 4,
+            rewinds: self.rewind,
         }
     }
 

@@ -1,7 +1,8 @@
 //! Starts Go's runtime and a typed machine's packages during the build, and saves the memory that results.
 //!
-//! A stored machine has a new instance for each batch, and starting one costs as much as dozens of commands.
-//! Promises: the initializers get the same time and random bytes as on a node, so results stay the same.
+//! Each call of a stored machine begins pristine, and starting the runtime costs as much as dozens of
+//! commands. Promises: the initializers get the same time and random bytes as on a node, so results stay the
+//! same.
 
 use crate::compiler;
 use crate::project::{Language, Project, ProjectWorld};
@@ -39,7 +40,7 @@ pub fn run(base: Vec<u8>) -> anyhow::Result<Vec<u8>> {
         Err(why) => why.to_string(),
     };
     output::notice(format_args!(
-        "warning: each batch will initialize the packages again, unless their initializers do less: {}",
+        "warning: each call will initialize the packages again, unless their initializers do less: {}",
         output::printable_lines(&reason)
     ));
     Ok(base)

@@ -104,6 +104,27 @@ fn a_retired_secret_and_a_renamed_issuer_are_refused() {
 }
 
 #[test]
+fn the_file_turns_the_sharing_of_instances_on_and_off() {
+    let (node, checkout) = (Node::temporary(&[]), Checkout::new());
+    let is_shared = || run(&node, "machine show shop").ok().contains("\nshared ");
+    checkout.edit("[machines.shop]", "[machines.shop]\nshare_instances = true");
+    assert_has(
+        &checkout.deploy(&node, "").stderr,
+        &["share the memory of shop", "`share_instances = false`"],
+    );
+    assert!(is_shared());
+    assert!(!checkout.deploy(&node, "").ok().contains("share_instances"));
+
+    checkout.edit("share_instances = true", "share_instances = false");
+    assert_has(checkout.deploy(&node, "").ok(), &["share_instances = false"]);
+    assert!(!is_shared());
+
+    let resident = format!("[machines.tally]\nmodule = {:?}\nshare_instances = true", component("counter"));
+    checkout.edit("[roles.customer]", &format!("{resident}\n[roles.customer]"));
+    assert_stopped(checkout.deploy(&node, ""), &["tally is resident", "remove `share_instances`"]);
+}
+
+#[test]
 fn a_machine_whose_memory_end_users_share_is_named() {
     let (node, checkout) = (Node::temporary(&[]), Checkout::new());
     checkout.edit(

@@ -295,14 +295,15 @@ fn an_unsupported_feature_is_reported_by_name() {
 /// Checks that `module check` finds the mistake in a guest of `guests/bad`. The commands are more than enough
 /// for that.
 fn caught(guest: &str, commands: &str, parts: &[&str]) -> Done {
-    let done = check(&format!("bad/{guest}"), &[], commands);
+    let done = check(&format!("bad/{guest}"), &["--share-instances"], commands);
     assert_eq!(done.code, 1, "{done:?}");
     assert_has(done.text(), &[parts, &["NOT deterministic", "ok        another replica"]].concat());
     done
 }
 
 #[test]
-fn a_stored_guest_that_counts_in_a_global_is_caught() {
+fn a_stored_guest_that_counts_in_a_global_is_caught_only_if_it_shares_instances() {
+    check("bad/globals", &[], "anna\nben\ncleo\n").ok();
     let parts = [
         "DIFFERS   long batches",
         "at input 3, command \"ben\": the answer",
@@ -311,7 +312,7 @@ fn a_stored_guest_that_counts_in_a_global_is_caught() {
         "outside the store",
     ];
     caught("globals", "anna\nben\ncleo\n", &parts);
-    let json = check("bad/globals", &["--json"], "anna\nben\n");
+    let json = check("bad/globals", &["--json", "--share-instances"], "anna\nben\n");
     assert_eq!((json.code, &json.json()["deterministic"]), (1, &json!(false)));
     let of_long = &json.json()["comparisons"][1];
     assert_eq!(

@@ -302,6 +302,8 @@ fn checks_follow_the_upgrade_and_a_save_cancels_them() {
     let pipe = project.root.path().join("pipe");
     rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
     project.write("scenario.txt", format!("apply @{}\n", pipe.display()));
+    let file = fs::read_to_string(project.path("statehouse.toml")).unwrap();
+    project.write("statehouse.toml", file + "[machines.m]\nshare_instances = true\n");
     let mut dev = project.start(&[]);
     dev.next("created");
     assert_eq!(dev.run(&["apply", "m", "a=1"]).ok(), "1");

@@ -5,6 +5,7 @@ use statehouse::machine::batch::Operation;
 use statehouse::machine::outcome::{HostCode, Outcome};
 use statehouse::machine::quota::Quota;
 use statehouse::machine::settings::Settings;
+use statehouse::machine::versions::VersionAct;
 use statehouse::trial::{Host, Inspected, START_MS, engine};
 use statehouse::wasm::{Codegen, Compiler};
 
@@ -31,6 +32,8 @@ fn no_later_command_of_the_batch_sees_an_undone_one() {
     let mut host = Host::of_module(&module, inspected.digest, START_MS);
     let settings = Settings { state_bytes_max: Some(100), ..Settings::default() };
     host.submit(vec![Operation::create_settled(inspected.digest, Bytes::new(), Some(settings))]).unwrap();
+
+    host.submit(vec![VersionAct::ShareInstances(true).into()]).unwrap();
 
     let command = |text: &str| Operation::command(text.to_owned().into());
     let quota = Some(Box::new(Quota { state_bytes_max: Some(10), ..Quota::default() }));

@@ -3,12 +3,17 @@
 
 use std::path::Path;
 
+use futures_util::future::join_all;
 use serde_json::Value;
+use statehouse::client::Client;
+use statehouse::machine::outcome::Outcome;
 use tempfile::TempDir;
 
 use super::{extract, lock_peers, start_nodes_with};
-use crate::harness::process::{Node, assert_has, offline};
+use crate::harness::process::{Node, assert_has, offline, write_file};
 use crate::harness::wait::SOON;
+use crate::users::identities::leaking_guest;
+use crate::users::{add, enable, run_as};
 
 const THREE_DAYS_MS: u64 = 3 * 86_400_000;
 
@@ -71,6 +76,29 @@ fn the_hold_of_an_earlier_upgrade_does_not_shorten_the_next_one() {
 
     assert_has(node.run(["cluster", "finalize"]).ok(), &["from 11 to 12"]);
     assert_eq!(format_of(data.path()), 10);
+}
+
+#[test]
+fn during_the_hold_no_command_sees_the_globals_of_another_user() {
+    let data = data_of_version_11("stopped");
+    let node = Node::serve(data.path(), &[]);
+    let module = write_file(data.path(), "guest.wasm", leaking_guest());
+    node.run(["machine", "create", "leaky", "--module", &module]).ok();
+    let root = enable(&node);
+    let names = ["ann", "bob", "cy"];
+    let tokens = names.map(|name| add(&node, &root, name, &[&["command", "--machine", "leaky"]]));
+
+    let call = async |(name, token): (&str, &String)| {
+        let client = Client::new([&node.client]).unwrap().with_token(token).unwrap();
+        for applied in join_all((0..40).map(|_| client.apply("leaky", "me"))).await {
+            assert_eq!(applied.unwrap().outcome, Outcome::Ok(name.to_owned().into()));
+        }
+    };
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    for _ in 0..5 {
+        runtime.block_on(join_all(names.into_iter().zip(&tokens).map(&call)));
+    }
+    assert_has(run_as(&node, &root, &["status"]).ok(), &["version 11, held"]);
 }
 
 #[test]

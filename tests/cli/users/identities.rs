@@ -70,14 +70,18 @@ fn a_key_gives_its_answer_to_a_renewed_token_and_not_to_another_organization() {
     }
 }
 
-#[test]
-fn a_global_gives_no_command_another_user() {
+/// A guest that asks for its user only once in an instance, and answers with that name.
+pub fn leaking_guest() -> Vec<u8> {
     let items = r#"(import "statehouse:machine/identity@0.1.0" "user" (func $user (param i32)))"#;
     let apply = "(if (i32.eqz (i32.load8_u (i32.const 200))) (then (call $user (i32.const 200))))
         (call $answer (i32.load (i32.const 204)) (i32.load (i32.const 208)))";
-    let guest = component_of(&guest_text(items, apply, "(call $ok)"), &[], "stored-extended");
+    component_of(&guest_text(items, apply, "(call $ok)"), &[], "stored-extended")
+}
+
+#[test]
+fn a_global_gives_no_command_another_user() {
     let shop = Shop::on(Node::temporary(&[]));
-    let module = write_file(shop.node.directory(), "guest.wasm", guest);
+    let module = write_file(shop.node.directory(), "guest.wasm", leaking_guest());
     shop.run(&format!("machine create leaky --module {module}")).ok();
     shop.run("role grant customer command --machine leaky").ok();
     let call = async |user: u32| {

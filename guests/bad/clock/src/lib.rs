@@ -1,4 +1,4 @@
-//! What not to do: keep what a clock told, without saving it. `module check` catches it.
+//! What not to do: keep what a clock told, without saving it. `module check --share-instances` catches it.
 //!
 //! A command is a name, and its answer how many milliseconds after the machine's start it came. That there is
 //! a clock at all does no harm: a component that asks WASI for the time gets the log's, which is the same on

@@ -1,7 +1,7 @@
-//! What not to do: tickets, numbered from a global. `module check` catches it.
+//! What not to do: tickets, numbered from a global. `module check --share-instances` catches it.
 //!
 //! A command is a name, and its answer the number of its ticket. The last number is in memory, where it looks
-//! safe in tests: they have one instance. A stored machine has a new one for each batch of commands, so the
+//! safe in tests: they have one instance. A machine that shares instances has one for each batch, so the
 //! numbers begin again, depending on which commands came together.
 //!
 //! Right: keep the last number in the store.

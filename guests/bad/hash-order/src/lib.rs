@@ -1,4 +1,4 @@
-//! What not to do: answer in the order of a hash map. `module check` catches it.
+//! What not to do: answer in the order of a hash map. `module check --share-instances` catches it.
 //!
 //! A command is words, and its answer how often each of them was said so far in that command. The words come
 //! in the order of a `HashMap`, which is that of its seed: every map has another one, made from the last.

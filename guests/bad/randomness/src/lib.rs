@@ -1,4 +1,4 @@
-//! What not to do: keep a generator of random numbers. `module check` catches it.
+//! What not to do: keep a generator of random numbers. `module check --share-instances` catches it.
 //!
 //! A command is a number of sides, and its answer a throw of such a die. That there is randomness at all does
 //! no harm: a component that asks WASI for it gets bytes that are made from the machine and the input's place

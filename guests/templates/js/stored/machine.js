@@ -5,7 +5,7 @@
 // the number to start from, if there is any. Watchers see the sum under the key `sum`, whenever something is added or
 // taken back.
 //
-// Nothing may be kept in globals: each batch of inputs runs in a fresh instance.
+// Globals are reset after each call.
 
 import { get, set } from "statehouse:machine/store@0.1.0";
 

@@ -5,7 +5,7 @@ after which it is taken back. The answer is the sum. A query answers the sum, wh
 the number to start from, if there is any. Watchers see the sum under the key `sum`, whenever something is added or
 taken back.
 
-Nothing may be kept in globals: each batch of inputs runs in a fresh instance.
+Globals are reset after each call.
 """
 
 from wit_world import exports

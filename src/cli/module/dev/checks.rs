@@ -22,6 +22,8 @@ pub struct Checks {
     pub commands: Option<PathBuf>,
     /// The machine's limits on one input.
     pub limits: Vec<Assignment>,
+    /// Whether the machine is deployed with shared instances.
+    pub shares_instances: bool,
 }
 
 impl Checks {
@@ -57,6 +59,9 @@ impl Checks {
         }
         let (mut check, file) = (command("check"), create_output(workspace)?);
         check.args(["--quick", "--count", &COUNT_DEFAULT.to_string()]).stdout(file.try_clone()?);
+        if self.shares_instances {
+            check.arg("--share-instances");
+        }
         if !roles.is_empty() {
             check.arg("--as=dev:ann").args(roles.iter().map(|role| format!("--role={role}")));
         }

@@ -97,6 +97,7 @@ impl DevTarget {
             scenario: project.join(SCENARIO),
             commands: options.commands.clone(),
             limits: set.into_iter().filter(Assignment::is_input_limit).collect(),
+            shares_instances: spec.shares_instances == Some(true),
         });
         let launcher = context.launcher.clone().with_draft(is_draft);
         let types = root.filter(|_| language == Some(Language::Ts)).cloned().map(TypeCheck::new);

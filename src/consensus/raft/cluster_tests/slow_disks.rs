@@ -33,7 +33,10 @@ fn a_busy_leader_keeps_its_term() {
     let before = cluster.status(1);
     run(&mut cluster, 30, 10, |cluster, tick| {
         let operation = Operation::command("x".into());
-        cluster.give(1, Input::Propose { group: G, id: ProposalId(tick), operation, bytes: 1 });
+        cluster.give(
+            1,
+            Input::Propose { group: G, id: ProposalId(tick), operation, bytes: 1, is_private: false },
+        );
     });
     assert_eq!(cluster.status(1).standing, before.standing);
     assert!(cluster.status(1).applied > before.applied);

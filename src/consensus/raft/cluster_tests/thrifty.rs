@@ -69,7 +69,10 @@ fn a_large_command_goes_to_all_followers_behind_the_held_ones() {
     let mut cluster = busy(3, 3);
     let (_, spare) = needed_and_spare(&mut cluster);
     let operation = Operation::command(vec![0; 100_000].into());
-    cluster.give(1, Input::Propose { group: G, id: ProposalId(1), operation, bytes: 100_000 });
+    cluster.give(
+        1,
+        Input::Propose { group: G, id: ProposalId(1), operation, bytes: 100_000, is_private: false },
+    );
     cluster.deliver();
     assert_eq!(cluster.status(spare).last, cluster.status(1).last);
     assert!(!cluster.sent.iter().any(|(_, out)| matches!(out.message.body, PeerBody::Rejected { .. })));

@@ -48,7 +48,7 @@ impl World {
         let id = self.next_proposal(node);
         let operation = operation(id);
         let bytes = operation.size();
-        self.queue_input(node, Input::Propose { group, id, operation, bytes });
+        self.queue_input(node, Input::Propose { group, id, operation, bytes, is_private: false });
         id
     }
 

@@ -71,6 +71,7 @@ scripts! {
     isolation
     leaks
     separation
+    pristine
     random_seeds
     fork
     timers

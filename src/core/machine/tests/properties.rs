@@ -114,6 +114,28 @@ fn log_of(batches: &[(u64, Vec<(String, bool)>)]) -> Vec<Batch> {
 }
 
 proptest! {
+    /// The callers are nobody, users of the cluster, end users and an anonymous caller.
+    #[test]
+    fn no_input_finds_a_global_of_another(
+        inputs in proptest::collection::vec(
+            ("|!as ann: |!as bob: |!as ~s:a: |!as ~s:b: |!as ~: ", "|; set a 1|; refuse 1 no|; trap"),
+            1..20,
+        ),
+    ) {
+        let line = |(caller, end): &(String, String)| format!("{caller}recall a; remember a secret{end}");
+        let operations = inputs.iter().map(|input| super::script::operation(&line(input))).collect();
+        let version = crate::id::ClusterVersion::NEWEST.0;
+        let batch = Batch { time_ms: 1_000, operations, begins_term: false, version };
+        let applied = Stored::created().apply(&batch);
+
+        for ((_, end), ended) in inputs.iter().zip(applied.outcomes) {
+            match &**end {
+                "" | "; set a 1" => prop_assert_eq!(ended.outcome, Outcome::Ok("nothing".into())),
+                _ => prop_assert!(!matches!(ended.outcome, Outcome::Ok(_))),
+            }
+        }
+    }
+
     /// Wherever a limit is set, the size is the sum of all rows, and no command exceeds the limit.
     #[test]
     fn the_size_is_that_of_the_rows(batches in batches(), from in 0..4usize, limit in 1..30u64) {

@@ -12,7 +12,7 @@
 //! | `!confirm`, `!continue`, `!crashed-queries INDEX COUNT` | the other steps |
 //! | `!crashed-queries INDEX: USERS` | a crashed query of each user |
 //! | `!create-seeded BYTE: ACTIONS`, `!seed BYTE`, `!isolate 1` | the secret seed; isolation |
-//! | `!share-instances 1` | lets strangers share instances |
+//! | `!share-instances 1` | lets inputs share instances |
 
 use prost::Message;
 
@@ -133,7 +133,7 @@ pub(super) fn row_text(key: &[u8], value: Option<&[u8]>) -> String {
         }
         (b'r', Some(row)) => format!("seed {}", row[0]),
         (b'g', _) => "the module leaks".to_owned(),
-        (b'i', Some([2])) => "strangers share instances".to_owned(),
+        (b'i', Some([2])) => "inputs share instances".to_owned(),
         (b'i', _) => format!("isolated: {}", value.is_some()),
         (b's', Some(row)) => safeguards_text(row),
         (b's', None) => "safeguards gone".to_owned(),

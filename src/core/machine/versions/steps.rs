@@ -49,7 +49,7 @@ pub enum VersionAct {
     /// Sets the secret seed. It is always alone in its batch. From cluster version 9 on.
     #[prost(bytes = "vec", tag = "5")]
     Seed(Vec<u8>),
-    /// Turns isolation on or off. From cluster version 9 on.
+    /// Turns isolation on or off. Only the logs of cluster versions 9 to 11 have it.
     #[prost(bool, tag = "6")]
     Isolate(bool),
     /// Has the guard count queries that crashed at one replica. From cluster version 9 on.
@@ -84,7 +84,7 @@ pub enum VersionAct {
     /// alone in its batch. From cluster version 11 on.
     #[prost(message, tag = "21")]
     Replace(Box<Replacement>),
-    /// Sets whether strangers share instances. From cluster version 11 on.
+    /// Sets whether all inputs of a batch share an instance. From cluster version 11 on.
     #[prost(bool, tag = "22")]
     ShareInstances(bool),
 }

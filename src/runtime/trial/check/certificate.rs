@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-
 use super::difference::{self, Difference};
 use super::generate::Rng;
 use super::recorder::PositionMode;
@@ -15,7 +13,8 @@ use crate::machine::guest::{Input, World};
 use crate::machine::outcome::{HostCode, Outcome};
 use crate::trial::check::action::TestAction;
 use crate::trial::component::{Inspected, engine};
-use crate::wasm::{Codegen, Compiler};
+use crate::wasm::Codegen;
+use crate::wasm::validate::ComponentTraits;
 
 /// Stack of a thread that runs guests.
 const STACK_BYTES: usize = 16 << 20;
@@ -131,52 +130,38 @@ impl Certificate {
     }
 }
 
-/// Runs `actions` in all ways and compares the results. `seed` decides where snapshots are taken, how large
-/// batches are and which inputs fail.
+/// What a certificate is about, besides the component.
+pub struct CheckedUse<'a> {
+    /// The operation that creates the machine.
+    pub creation: Operation,
+    pub actions: &'a [TestAction],
+    pub users: TestUsers,
+    /// Whether a stored machine shares its instances, so that its globals can affect results.
+    pub shares_instances: bool,
+    /// Decides where snapshots are taken, how large batches are and which inputs fail.
+    pub seed: u64,
+}
+
+/// Runs the actions in all ways and compares the results. The caller has compiled the optimised and the plain
+/// code, in this order. Without plain code, its comparison is left out.
 ///
 /// # Errors
 /// `Invalid` if the component cannot be run or refuses its creation.
 pub fn certify(
     inspected: &Inspected,
-    compiler: &Compiler,
-    configuration: Bytes,
-    actions: &[TestAction],
-    seed: u64,
-) -> Result<Certificate, Error> {
-    let subjects = Subjects::load(inspected, compiler)?;
-    certify_in(
-        &subjects,
-        inspected,
-        Operation::create(inspected.digest, configuration),
-        actions,
-        TestUsers::default(),
-        seed,
-    )
-}
-
-/// Runs [`certify`] with code that the caller has compiled: the optimised and the plain code, in this order.
-/// Without plain code, its comparison is left out. `creation` is the operation that creates the machine.
-pub fn certify_compiled(
-    inspected: &Inspected,
     (optimised, plain): (&[u8], Option<&[u8]>),
-    creation: Operation,
-    actions: &[TestAction],
-    users: TestUsers,
-    seed: u64,
+    checked: CheckedUse,
 ) -> Result<Certificate, Error> {
-    let subjects = Subjects::load_compiled(inspected, optimised, plain)?;
-    certify_in(&subjects, inspected, creation, actions, users, seed)
+    certify_in(&Subjects::load(inspected, optimised, plain)?, inspected, checked)
 }
 
 /// Runs [`certify`] in engines that the caller has prepared.
 pub(super) fn certify_in(
     subjects: &Subjects,
     inspected: &Inspected,
-    creation: Operation,
-    actions: &[TestAction],
-    users: TestUsers,
-    seed: u64,
+    checked: CheckedUse,
 ) -> Result<Certificate, Error> {
+    let CheckedUse { creation, actions, users, shares_instances, seed } = checked;
     let Subjects { first, second, plain } = subjects;
     let mut chance = Rng::of(seed);
     let mut plan = Plan {
@@ -184,6 +169,8 @@ pub(super) fn certify_in(
         creation,
         actions,
         users,
+        shares_instances: shares_instances && inspected.world == World::Stored,
+        checks_caches: ComponentTraits::of(&inspected.component).checks_caches,
         snapshots_after: some_places(actions.len(), &mut chance),
         seed: chance.number(),
         ended: BTreeSet::new(),
@@ -235,17 +222,7 @@ pub(super) struct Subjects {
 }
 
 impl Subjects {
-    pub fn load(inspected: &Inspected, compiler: &Compiler) -> Result<Subjects, Error> {
-        let optimised = inspected.compile(Codegen::Optimised, compiler)?;
-        let plain = inspected.compile(Codegen::Plain, compiler)?;
-        Subjects::load_compiled(inspected, &optimised, Some(&plain))
-    }
-
-    fn load_compiled(
-        inspected: &Inspected,
-        optimised: &[u8],
-        plain: Option<&[u8]>,
-    ) -> Result<Subjects, Error> {
+    pub fn load(inspected: &Inspected, optimised: &[u8], plain: Option<&[u8]>) -> Result<Subjects, Error> {
         Ok(Subjects {
             first: inspected.load_compiled(&engine(Codegen::Optimised)?, optimised)?.into(),
             second: inspected.load_compiled(&engine(Codegen::Optimised)?, optimised)?.into(),

@@ -14,8 +14,9 @@
 //! anyway, because every run also ends a batch wherever the clock moves. With the same context and the same
 //! state, each input must have the same outcome, write the same rows, attach the same leases and emit the
 //! same events:
-//! - *one batch each*: the reference for the others; each input of a stored machine in a fresh instance
-//! - *long batches*: all inputs between two movements of the clock in one batch, and so in one instance
+//! - *one batch each*: the reference for the others; each input of a stored machine begins pristine
+//! - *long batches*: all inputs between two movements of the clock in one batch, and so in one instance if
+//!   the machine shares its instances
 //! - *snapshots*: batches of random size; at random points the machine is saved and restored into fresh
 //!   instances. A resident machine may save other bytes than in the first run, but not far fewer.
 //! - *failures*: batches of random size, with additional inputs that are made to fail: by a budget that ends
@@ -44,7 +45,7 @@
 //! - [`action`]: the actions that a test performs on a machine; [`mod@generate`]: generates more of them from
 //!   examples and a seed
 //! - `recorder`: wraps instances: records each input, sets the position that it sees, makes it fail
-//! - `caches`: compares queries in a used instance and in fresh ones
+//! - `caches`: compares queries in a shared instance and in pristine ones
 //! - `run`: one run; [`difference`]: compares two runs; [`certificate`]: performs and compares all runs
 //! - `growth`: a test beside the certificate, of a resident machine's snapshots at ever larger sizes
 
@@ -63,7 +64,7 @@ mod run;
 mod tests;
 
 pub use action::TestAction;
-pub use certificate::{Certificate, Comparison, Cost, Spread, Tally, certify};
+pub use certificate::{Certificate, CheckedUse, Comparison, Cost, Spread, Tally, certify};
 
 pub use difference::Difference;
 pub use generate::{Rng, generate};

@@ -17,7 +17,8 @@ use crate::machine::outcome::{Context, HostCode, Outcome};
 use crate::machine::overlay::Write;
 use crate::time::Clock;
 use crate::wasm::GuestSettings;
-use crate::wasm::instance::{WasmGuest, WasmInstance};
+use crate::wasm::guest::WasmGuest;
+use crate::wasm::instance::WasmInstance;
 
 /// The position in the log that inputs see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -99,6 +99,10 @@ pub struct Plan<'a> {
     pub creation: Operation,
     pub actions: &'a [TestAction],
     pub users: TestUsers,
+    /// Whether the inputs of a batch share an instance.
+    pub shares_instances: bool,
+    /// Whether the component declares that its queries can share an instance too.
+    pub checks_caches: bool,
     /// The positions of the actions after which snapshots are taken.
     pub snapshots_after: BTreeSet<usize>,
     /// Decides the sizes of batches and which inputs fail.
@@ -170,16 +174,14 @@ pub fn run(course: &RunConfig, plan: &Plan, subject: &Subject) -> Result<RunReco
         let inner = source(&guests, seed);
         Box::new(RecordedGuest { inner, ledger: notes.clone(), clock })
     });
-    let host = Host::of_guests(module.world(), plan.digest, make, module.queries(seed), START_MS);
-    let is_probed = course.batching == Batching::Each && module.world() == World::Stored;
+    let mut host = Host::of_guests(module.world(), plan.digest, make, module.queries(seed), START_MS);
+    if plan.shares_instances {
+        host.share_instances();
+    }
+    let is_probed = course.batching == Batching::Each && plan.shares_instances && plan.checks_caches;
     let mut runner = Runner {
-        probe: is_probed.then(|| {
-            CacheProbe::new(
-                module.guest(seed, GuestSettings::default()),
-                plan.actions,
-                plan.users.for_caches(),
-            )
-        }),
+        probe: is_probed
+            .then(|| CacheProbe::new(module.queries(seed), plan.actions, plan.users.for_caches())),
         course,
         plan,
         host,

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use super::certificate::Subjects;
+use super::certificate::{Subjects, certify_in};
 use super::difference::{of_replicas, of_ways};
 use super::recorder::{InstanceSource, Metered};
 use super::run::Subject;
@@ -14,13 +14,25 @@ use crate::machine::guest::{Ending, Input, Instance, QueryView};
 use crate::machine::outcome::Context;
 use crate::trial::Inspected;
 use crate::wasm::describe;
-use crate::wasm::instance::{WasmGuest, WasmInstance};
+use crate::wasm::guest::WasmGuest;
+use crate::wasm::instance::WasmInstance;
 use crate::wasm::testing::{COUNTER, KV, NOTES, component_of, guest_text, resident, stored};
-use crate::wasm::{Compiler, GuestSettings};
+use crate::wasm::{Codegen, Compiler, GuestSettings};
 
 fn check(component: &[u8], actions: &[TestAction]) -> Certificate {
     let inspected = Inspected::of(component, &Compiler::InProcess).unwrap();
-    certify(&inspected, &Compiler::InProcess, "".into(), actions, 1).unwrap()
+    certify_in(&subjects_of(&inspected), &inspected, sharing(&inspected, actions)).unwrap()
+}
+
+fn subjects_of(inspected: &Inspected) -> Subjects {
+    let compile = |codegen| inspected.compile(codegen, &Compiler::InProcess).unwrap();
+    Subjects::load(inspected, &compile(Codegen::Optimised), Some(&compile(Codegen::Plain))).unwrap()
+}
+
+/// The strictest check: that of a machine that shares its instances.
+fn sharing<'a>(inspected: &Inspected, actions: &'a [TestAction]) -> CheckedUse<'a> {
+    let creation = Operation::create(inspected.digest, "".into());
+    CheckedUse { creation, actions, users: Default::default(), shares_instances: true, seed: 1 }
 }
 
 fn commands(texts: &[&'static str]) -> Vec<TestAction> {
@@ -225,7 +237,7 @@ fn a_clock_or_generator_that_is_kept_is_caught() {
 fn queries_are_asked_of_the_same_states_and_one_that_keeps_something_or_writes_is_caught() {
     let items = r#"
         (import "statehouse:machine/store@0.1.0" "set" (func $set (param i32 i32 i32 i32)))
-        (global $count (mut i32) (i32.const 48))"#;
+        (global $count (mut i32) (i32.const 48)) (@custom "statehouse:checks-caches" "")"#;
     let check_query = |query: &str| {
         let mut actions = commands(&["a", "b"]);
         actions.push(TestAction::Query("one".into()));
@@ -244,8 +256,8 @@ fn queries_are_asked_of_the_same_states_and_one_that_keeps_something_or_writes_i
         (i32.store8 (i32.const 128) (global.get $count)) (call $answer (i32.const 128) (i32.const 1))",
     );
     let found = difference(&counts, "one batch each");
-    assert_eq!((found.number, found.input.as_str(), found.is_query), (4, "the query \"two\"", true));
-    assert_eq!((found.expected.as_str(), found.found.as_str()), ("answered \"2\"", "answered \"3\""));
+    assert_eq!((found.number, found.input.as_str(), found.is_query), (1, "the query \"two\"", true));
+    assert_eq!((found.expected.as_str(), found.found.as_str()), ("answered \"1\"", "answered \"2\""));
     assert!(counts.comparisons[0].hint.contains("function of the state"), "{counts:?}");
 
     let writes =
@@ -262,7 +274,7 @@ fn a_remembered_row_or_user_is_caught() {
         (import "statehouse:machine/identity@0.1.0" "user" (func $user (param i32)))
         (import "statehouse:machine/store@0.1.0" "set" (func $set (param i32 i32 i32 i32)))
         (import "statehouse:machine/store@0.1.0" "get" (func $get (param i32 i32 i32)))
-        (global $done (mut i32) (i32.const 0))"#;
+        (global $done (mut i32) (i32.const 0)) (@custom "statehouse:checks-caches" "")"#;
     let set = "(call $set (i32.const 0) (i32.const 1) (i32.wrap_i64 (local.get $a)) (local.get $b))
         (call $ok)";
     let (row, user) =
@@ -276,12 +288,13 @@ fn a_remembered_row_or_user_is_caught() {
     let with = |apply: &str, query: &str| {
         check(&component_of(&guest_text(items, apply, query), &[], "stored-extended"), &actions)
     };
-    for (read, expected) in [(row, "answered \"a\""), (user, "answered \"ann\"")] {
-        holds(&with(set, &format!("{read} {answer}")));
-        let certificate = with(set, &once(read));
-        let found = only_difference(&certificate, "one batch each");
-        assert_eq!((&*found.expected, &*found.found, found.is_query), (expected, "answered \"\"", true));
-    }
+    holds(&with(set, &format!("{row} {answer}")));
+    let certificate = with(set, &once(row));
+    let found = only_difference(&certificate, "one batch each");
+    assert_eq!((&*found.expected, &*found.found, found.is_query), ("answered \"a\"", "answered \"\"", true));
+
+    // A query that asks for its user ends the sharing of its instance, and a command does not.
+    holds(&with(set, &once(user)));
     assert_eq!(difference(&with(&once(user), "(call $ok)"), "long batches").expected, "answered \"ann\"");
 }
 
@@ -339,7 +352,9 @@ fn a_machine_may_use_its_place_in_the_log() {
 #[test]
 fn a_machine_that_is_not_created_gets_no_certificate() {
     let inspected = Inspected::of(COUNTER, &Compiler::InProcess).unwrap();
-    let refused = certify(&inspected, &Compiler::InProcess, "many".into(), &[], 1);
+    let creation = Operation::create(inspected.digest, "many".into());
+    let refused =
+        certify_in(&subjects_of(&inspected), &inspected, CheckedUse { creation, ..sharing(&inspected, &[]) });
     let why = refused.unwrap_err().to_string();
     assert!(why.contains("not created") && why.contains("whole number"), "{why}");
 }
@@ -425,6 +440,8 @@ fn any_difference_between_runs_is_detected() {
         creation: Operation::create(inspected.digest, "".into()),
         actions: &actions,
         users: Default::default(),
+        shares_instances: false,
+        checks_caches: false,
         snapshots_after: [1].into(),
         seed: 1,
         ended: Default::default(),
@@ -525,7 +542,7 @@ impl InstanceSource for KeepingSource {
 /// Certifies a component in engines that have such a bug, either all of them or only the one for plain code.
 fn certify_keeping(component: &[u8], actions: &[TestAction], only_plain: bool) -> Certificate {
     let inspected = Inspected::of(component, &Compiler::InProcess).unwrap();
-    let mut subjects = Subjects::load(&inspected, &Compiler::InProcess).unwrap();
+    let mut subjects = subjects_of(&inspected);
     let keeping = |subject: &mut Subject| {
         subject.make =
             |module, seed| Box::new(KeepingSource(module.wasm_guest(seed, GuestSettings::default())));
@@ -536,7 +553,7 @@ fn certify_keeping(component: &[u8], actions: &[TestAction], only_plain: bool) -
         keeping(&mut subjects.second);
     }
     let creation = Operation::create(inspected.digest, "".into());
-    certificate::certify_in(&subjects, &inspected, creation, actions, Default::default(), 1).unwrap()
+    certify_in(&subjects, &inspected, CheckedUse { creation, ..sharing(&inspected, actions) }).unwrap()
 }
 
 /// A guest has nowhere to keep state beyond its instance, so the engine must be at fault.

@@ -65,6 +65,7 @@ impl LocalCompiler {
 /// Hashes wasmtime's version, the target and every setting that changes the compiled code.
 fn engine_hash() -> Result<u64, CompileError> {
     let mut hasher = DefaultHasher::new();
+    engine::ADDITIONS.hash(&mut hasher);
     for codegen in [Codegen::Optimised, Codegen::Plain] {
         let engine = engine::compiler(codegen).map_err(|why| CompileError::Refused(why.to_string()))?;
         engine.precompile_compatibility_hash().hash(&mut hasher);

@@ -39,7 +39,7 @@ fn each_call_with_a_heap_has_a_fresh_instance() {
     assert_eq!(counts(&with_heap(COUNT)), [1, 1, 1, 1]);
     assert_eq!(
         counts(&stored(&guest_text("(global $count (mut i32) (i32.const 0))", COUNT, COUNT))),
-        [1, 2, 1, 2]
+        [1, 2, 1, 1]
     );
     assert_eq!(load(&with_heap(COUNT)).memories().count, 2);
 }

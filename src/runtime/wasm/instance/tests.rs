@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::machine::call::limits;
+use crate::machine::guest::Guest;
 use crate::machine::resident::Sink;
 use crate::wasm::testing::*;
 

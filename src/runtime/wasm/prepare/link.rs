@@ -23,9 +23,9 @@ use wasm_encoder::{
 use wasmparser::{CanonicalFunction, ComponentAlias, ExternalKind, Parser, Payload};
 use wasmtime::{Result, bail, format_err};
 
-use self::graph::{Graph, Item, entries};
+use self::graph::{Graph, Item};
 use self::libraries::Libraries;
-use crate::wasm::binary::{self, HEADER_BYTES};
+use crate::wasm::binary::{self, HEADER_BYTES, entries};
 
 /// The indexes of the two new modules.
 const CODE_MODULE: u32 = 0;

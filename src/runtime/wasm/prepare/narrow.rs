@@ -16,8 +16,8 @@ use wasmparser::{
 };
 use wasmtime::Result;
 
-use super::link::graph::{entries, is_core_function};
-use crate::wasm::binary::{self, HEADER_BYTES};
+use super::link::graph::is_core_function;
+use crate::wasm::binary::{self, HEADER_BYTES, entries};
 
 /// The module of the traps and its instance come first, which moves all others by one.
 const TRAPS: u32 = 0;

@@ -16,8 +16,7 @@ use wasmparser::types::TypesRef;
 use wasmparser::{BinaryReader, CanonicalFunction, ComponentInstance, ImportSectionReader};
 use wasmtime::{Result, bail, format_err};
 
-use super::link::graph::entries;
-use crate::wasm::binary::{self, HEADER_BYTES};
+use crate::wasm::binary::{self, HEADER_BYTES, entries};
 
 /// The name under which a program imports its system calls.
 pub const WASI: &str = "wasi_snapshot_preview1";

@@ -72,7 +72,6 @@ const METHODS: &[(&str, ServiceNeeds)] = &[
                     "Configure",
                     "SeedRandom",
                     "SkipRevisions",
-                    "Isolate",
                     "ShareInstances",
                     "Upgrade",
                     "UpgradeFrom",

@@ -370,18 +370,6 @@ impl Machines for GrpcServices {
         Ok(Response::new(v1::SkipRevisionsResponse {}))
     }
 
-    async fn isolate(
-        &self,
-        request: Request<v1::IsolateMachineRequest>,
-    ) -> GrpcResult<v1::IsolateMachineResponse> {
-        let caller = Caller::of(request.extensions());
-        let v1::IsolateMachineRequest { name, isolated } = request.into_inner();
-        caller.check(&self.0.node, Right::Manage, &name)?;
-        audit::note_details(format_args!("isolated: {isolated}"));
-        let index = caller.through(&self.0.node).isolate_machine(&name, isolated).await.map_err(refused)?;
-        Ok(Response::new(v1::IsolateMachineResponse { index: index.0 }))
-    }
-
     async fn share_instances(
         &self,
         request: Request<v1::ShareInstancesRequest>,

@@ -115,7 +115,7 @@ impl ConsistencyChecker {
             Err(why) => return tracing::debug!(%group, %why, "a hash check was not proposed"),
         };
         let operation = checked.beacon();
-        self.context.raft_loop.send(RaftRequest::Propose { group, operation, waiter: None });
+        self.context.raft_loop.send(RaftRequest::of_host(group, operation));
     }
 
     /// Checks that the present state of this node's replica may count for others, and returns its hash.

@@ -25,12 +25,7 @@ impl Node {
         self.parts.machines.skip_revisions(&self.requester, machine).await
     }
 
-    /// Sets whether every call of a machine has a fresh instance. Returns the index of that change.
-    pub(crate) async fn isolate_machine(&self, machine: &str, is_on: bool) -> Result<Index, Error> {
-        self.parts.machines.isolate(&self.requester, machine, is_on).await
-    }
-
-    /// Sets whether strangers share the instances of a machine. Returns the index of that change.
+    /// Sets whether the inputs of a batch share an instance. Returns the index of that change.
     pub(crate) async fn share_instances(&self, machine: &str, is_on: bool) -> Result<Index, Error> {
         self.parts.machines.share_instances(&self.requester, machine, is_on).await
     }

@@ -1,7 +1,7 @@
 //! Creates, upgrades, describes and deletes machines.
 //!
 //! # Layout
-//! - `settings`: changes their settings, seeds and isolation; `upgrade`: changes their modules
+//! - `settings`: changes their settings, seeds and sharing; `upgrade`: changes their modules
 
 mod settings;
 mod upgrade;

@@ -1,4 +1,4 @@
-//! Changes the settings, seeds, revisions and isolation of machines through their logs.
+//! Changes the settings, seeds, revisions and sharing of machines through their logs.
 //!
 //! Promises: settings that are read after a change include the change.
 
@@ -48,26 +48,12 @@ impl Machines {
         Ok(())
     }
 
-    /// Turns a machine's isolation on or off. Returns the index of that change.
-    pub async fn isolate(&self, requester: &Requester, name: &str, is_on: bool) -> Result<Index, Error> {
-        self.change_instance_rule(requester, name, VersionAct::Isolate(is_on)).await
-    }
-
-    /// Sets whether strangers share a machine's instances. Returns the index of that change.
+    /// Sets whether the inputs of a batch share an instance. Returns the index of that change.
     pub async fn share_instances(
         &self,
         requester: &Requester,
         name: &str,
         is_on: bool,
-    ) -> Result<Index, Error> {
-        self.change_instance_rule(requester, name, VersionAct::ShareInstances(is_on)).await
-    }
-
-    async fn change_instance_rule(
-        &self,
-        requester: &Requester,
-        name: &str,
-        act: VersionAct,
     ) -> Result<Index, Error> {
         let found = self.router.find_ready(name).await?;
         if found.world == World::Resident {
@@ -76,7 +62,7 @@ impl Machines {
                  have separate instances"
             )));
         }
-        self.propose_change(requester, found.record.group(), act).await
+        self.propose_change(requester, found.record.group(), VersionAct::ShareInstances(is_on)).await
     }
 
     async fn propose_change(

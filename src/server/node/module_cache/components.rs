@@ -14,7 +14,7 @@ use crate::messages::World;
 use crate::native_kv::commands::{self, NativeGuest};
 use crate::trial::shadow::replay::GuestProfile;
 use crate::wasm::limits::InstancePermit;
-use crate::wasm::{GuestSettings, QueryPool};
+use crate::wasm::{GuestSettings, InstanceCounts, QueryPool};
 
 /// Loads the components of one machine.
 #[derive(Clone)]
@@ -24,6 +24,8 @@ pub struct MachineComponents {
     /// The random seed for as long as the machine has no secret one; the same on every replica.
     seed: [u8; 32],
     settings: GuestSettings,
+    /// What has become of their used instances.
+    pub counts: Arc<InstanceCounts>,
 }
 
 impl MachineComponents {
@@ -35,7 +37,12 @@ impl MachineComponents {
         settings: GuestSettings,
     ) -> MachineComponents {
         let seed = *blake3::hash(&group.0.to_be_bytes()).as_bytes();
-        MachineComponents { module_cache, world, seed, settings }
+        MachineComponents { module_cache, world, seed, settings, counts: Arc::default() }
+    }
+
+    /// The same components for a repetition of calls, whose instances were counted the first time.
+    pub(in crate::node) fn uncounted(&self) -> MachineComponents {
+        MachineComponents { counts: Arc::default(), ..self.clone() }
     }
 
     /// The constants that a replay needs to run the machine elsewhere.
@@ -70,7 +77,10 @@ impl Components for MachineComponents {
             return Err(Unready::Absent(module));
         }
         match self.module_cache.load(module, self.world) {
-            Ok(loaded) => Ok(self.natively(module, loaded.guest(self.seed, self.settings))),
+            Ok(loaded) => {
+                let guest = loaded.counted_guest(self.seed, self.settings, self.counts.clone());
+                Ok(self.natively(module, Box::new(guest)))
+            }
             Err(Error::Fault(fault)) => Err(Unready::Fault(fault)),
             Err(Error::Damaged(_)) if !self.module_cache.has(module) => Err(Unready::Absent(module)),
             Err(why) => Err(Unready::Unfit(why.to_string())),
@@ -101,8 +111,8 @@ impl Pools {
         self.present.load().as_deref().is_some_and(|(_, pool)| pool.is_observable())
     }
 
-    /// Drops the instances that are too old at the machine's time, and the pool of any module but the
-    /// `running` one.
+    /// Drops the instances that have been idle for too long at the machine's time, and the pool of any module
+    /// but the `running` one.
     pub fn expire(&self, running: Option<Digest>, time_ms: impl FnOnce() -> u64) {
         match self.present.load().as_deref() {
             Some((module, pool)) if Some(*module) == running => pool.expire(time_ms()),
@@ -116,8 +126,9 @@ impl Pools {
         if let Some(present) = self.present(module) {
             return Ok(present);
         }
-        let MachineComponents { module_cache, world, seed, settings } = &self.components;
-        let pool = module_cache.load(module, *world)?.queries_within(*seed, settings.memory_bytes_max);
+        let MachineComponents { module_cache, world, seed, settings, counts } = &self.components;
+        let loaded = module_cache.load(module, *world)?;
+        let pool = loaded.queries_within(*seed, settings.memory_bytes_max, counts.clone());
         let traits = module_cache.traits(module)?;
         // A guest that checks its caches needs warm instances, whose runs cannot be recorded.
         let pool = if traits.is_typed && !traits.checks_caches { pool.probed()? } else { pool };

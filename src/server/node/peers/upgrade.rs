@@ -6,7 +6,8 @@ use crate::id::ClusterVersion;
 use crate::messages::ClusterUpgrade;
 
 /// The main features that wait for the newest cluster version.
-const WAITING_FEATURES: [&str; 3] = ["fences that bind all nodes", "sealed cursors", "the safe defaults"];
+const WAITING_FEATURES: [&str; 4] =
+    ["fences that bind all nodes", "sealed cursors", "pristine inputs", "the safe defaults"];
 
 impl Peers {
     /// The state of the upgrade, as far as this node knows it. Sends no request.

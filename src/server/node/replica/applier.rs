@@ -69,7 +69,7 @@ pub type OnChange = Box<dyn Fn(Changed) -> Result<(), Fault> + Send>;
 
 /// How a machine's inputs are executed.
 pub enum Executor {
-    /// With a fresh instance for every batch.
+    /// With instances that keep nothing between batches.
     Stored(Stored),
     /// With one instance that is kept between batches.
     Resident(Resident),
@@ -221,7 +221,7 @@ impl Applier {
         self.verdicts.is_awaited()
     }
 
-    /// Drops the instance of the last batch. If there `is_time`, also prepares the instance for the next.
+    /// Rewinds or drops the instance of the last batch. If there `is_time`, also replaces a dropped one.
     pub fn recycle_instance(&mut self, is_time: bool) {
         match &mut self.executor {
             Executor::Stored(stored) if is_time => stored.prepare(),
@@ -368,7 +368,7 @@ impl Applier {
     /// Proposes a decision. The machine waits until it is in the log.
     fn propose_decision(&self, decision: ExhaustionDecision, context: &NodeContext) -> ApplyError {
         let operation = Act::Verdict(decision).into();
-        context.raft_loop.send(RaftRequest::Propose { group: self.group, operation, waiter: None });
+        context.raft_loop.send(RaftRequest::of_host(self.group, operation));
         ApplyError::AwaitsVerdict
     }
 
@@ -628,7 +628,7 @@ impl Applier {
         let due = self.effect_history.due(&self.applied_state, context.machines());
         if self.was_retried && context.disputes.tie(self.group).is_none() {
             let operation = HashAt::of(&self.applied_state).beacon();
-            context.raft_loop.send(RaftRequest::Propose { group: self.group, operation, waiter: None });
+            context.raft_loop.send(RaftRequest::of_host(self.group, operation));
         } else if let Some(own) = due {
             context.background_tasks.submit(BackgroundTask::CheckHash(self.group, own));
         }

@@ -340,6 +340,7 @@ impl Machine {
             Ok(parts) => parts.replica.halted().or_else(|| parts.replica.missing_module().map(on_its_way)),
             Err(closed) => Some(self.closed(closed).to_string()),
         };
+        let counts = self.open.as_ref().ok().map(|open| &open.components.counts);
         Some(ReplicaInfo {
             term: role.map(|role| role.term).unwrap_or_default(),
             leader: role.and_then(|role| role.leader),
@@ -348,6 +349,8 @@ impl Machine {
             hash: applied_state.hash,
             halted,
             state_bytes: size.map(|size| size.bytes),
+            rewinds: counts.map_or(0, |counts| counts.rewinds()),
+            fresh_instances: counts.map(|counts| counts.fresh()).unwrap_or_default(),
         })
     }
 }

@@ -61,6 +61,8 @@ pub enum RaftRequest {
         operation: Operation,
         /// Receives the outcome; `None` for the host's own operations.
         waiter: Option<Waiter>,
+        /// Whether it is a command that must not share its batch with a command of another user.
+        is_private: bool,
     },
     /// Find the read index of a linearizable read.
     Read {
@@ -124,6 +126,11 @@ pub enum RaftRequest {
 }
 
 impl RaftRequest {
+    /// Proposes an operation of the host, for which nobody waits.
+    pub fn of_host(group: GroupId, operation: Operation) -> RaftRequest {
+        RaftRequest::Propose { group, operation, waiter: None, is_private: false }
+    }
+
     /// Refuses a request that was sent after the end.
     fn refuse(self) {
         if let RaftRequest::Propose { waiter: Some(waiter), .. } | RaftRequest::Change { waiter, .. } = self {
@@ -468,7 +475,7 @@ impl RaftLoop {
 
     fn take(&mut self, order: RaftRequest) {
         match order {
-            RaftRequest::Propose { group, operation, waiter } => {
+            RaftRequest::Propose { group, operation, waiter, is_private } => {
                 self.last_id += 1;
                 let id = ProposalId(self.last_id);
                 if let Some(waiter) = waiter {
@@ -478,7 +485,7 @@ impl RaftLoop {
                     self.spans.insert(id, context.commit(group));
                 }
                 let bytes = operation.size();
-                self.inputs.push(Input::Propose { group, id, operation, bytes });
+                self.inputs.push(Input::Propose { group, id, operation, bytes, is_private });
             }
             RaftRequest::Read { group, lease, waiter } => {
                 self.last_id += 1;

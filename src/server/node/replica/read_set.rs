@@ -10,7 +10,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::error::Fault;
-use crate::machine::isolation::ISOLATION_ROW;
 use crate::machine::view::{Direction, Span, Table, View, Visitor};
 use crate::messages::watch_filter::{KeySpan, end_of_prefix};
 
@@ -145,10 +144,7 @@ impl RecordingView {
 
 impl View for RecordingView {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
-        // The host reads this row for every query, and no answer depends on it.
-        if (table, key) != (Table::Leases, ISOLATION_ROW) {
-            self.record(table, key, Some(successor(key)));
-        }
+        self.record(table, key, Some(successor(key)));
         self.view.get(table, key)
     }
 

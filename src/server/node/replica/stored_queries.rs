@@ -37,8 +37,8 @@ pub struct StoredQueries {
     /// For `builtin:kv`.
     key_counts: KeyCounts,
     long: LongFunctions,
-    /// The same for recorded runs, whose fresh instances need more fuel.
-    long_when_fresh: LongFunctions,
+    /// The same for recorded runs, each of which is only one part of a query.
+    long_parts: LongFunctions,
     scope: CacheScope,
 }
 
@@ -95,8 +95,8 @@ pub enum LiveBudget {
 impl StoredQueries {
     /// Queries of a machine with these components.
     pub fn new(components: MachineComponents) -> StoredQueries {
-        let (key_counts, long, long_when_fresh, scope) = Default::default();
-        StoredQueries { pools: Pools::new(components), key_counts, long, long_when_fresh, scope }
+        let (key_counts, long, long_parts, scope) = Default::default();
+        StoredQueries { pools: Pools::new(components), key_counts, long, long_parts, scope }
     }
 
     /// Runs a query of a user within `budget`. The name is empty if there is none. Returns `None` if the
@@ -159,12 +159,8 @@ impl StoredQueries {
             return self.query_and_keep(replica, context, (user, request), full)?.ok_or_else(exhausted);
         }
         let run = QueryRun::begin(CallKind::Query, replica, context);
-        let begin = || call_state(&read_state, seen, user);
-        // Only a fresh instance can show that the budget is too small.
-        let warm = self.long.contains(request).then(|| pool.1.query(begin(), seen, request, budget));
-        let warm = warm.filter(|(_, ending)| !is_exhausted(ending));
         let (mut call_state, ending) =
-            warm.unwrap_or_else(|| pool.1.query_fresh(begin(), seen, request, budget));
+            pool.1.query(call_state(&read_state, seen, user), seen, request, budget);
         if let Some(key) = &key {
             admission.note_miss(key, call_state.was_user_asked());
         }
@@ -185,7 +181,7 @@ impl StoredQueries {
         self.record(CallKind::Live, replica, context, query, attempt)
     }
 
-    /// A guest's cache would hide reads and the user, so the query gets a fresh instance, or no remembered
+    /// A guest's cache would hide reads and the user, so the query gets a pristine instance, or no remembered
     /// counts.
     fn record(
         &self,
@@ -211,7 +207,7 @@ impl StoredQueries {
             let ending = native_kv::query(&view, seen, &state.applied, request, budget.time(), &counts);
             return Ok(is_final(&ending).then(|| recorded(ending, false)));
         }
-        if is_short && (self.pools.present(module).is_none() || self.long_when_fresh.contains(request)) {
+        if is_short && (self.pools.present(module).is_none() || self.long_parts.contains(request)) {
             return Ok(None);
         }
         let (pool, run) = (self.pools.ready(module)?, QueryRun::begin(kind, replica, context));
@@ -223,7 +219,7 @@ impl StoredQueries {
             begun = begun.with_observation(Observation::default());
         }
         let (mut call_state, ending) = pool.1.query_once(begun, seen, request, budget);
-        self.long_when_fresh.set(request, last_query_fuel() >= SHORT_QUERY_FUEL);
+        self.long_parts.set(request, last_query_fuel() >= SHORT_QUERY_FUEL);
         if !is_final(&ending) {
             return Ok(None);
         }

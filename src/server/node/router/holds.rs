@@ -56,7 +56,8 @@ impl Router {
 
     /// Passes an operation to the raft loop, or to its machine's hold.
     pub(super) fn send_or_hold(&self, group: GroupId, operation: Operation, waiter: Waiter) {
-        let request = |operation| RaftRequest::Propose { group, operation, waiter: Some(waiter) };
+        let is_private = self.is_private(group, &operation);
+        let request = |operation| RaftRequest::Propose { group, operation, waiter: Some(waiter), is_private };
         if !self.holds.has_any.load(Ordering::Acquire) {
             return self.context.raft_loop.send(request(operation));
         }

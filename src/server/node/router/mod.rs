@@ -52,8 +52,10 @@ use super::lifecycle::Lifecycle;
 use super::local_catalog::LocalCatalog;
 use super::metrics::seconds;
 use super::module_cache::ModuleCache;
+use super::module_cache::builtin::is_builtin_kv;
 use super::peers::Peers;
 use super::replica::context::NodeContext;
+use super::replica::machine::Machine;
 use super::replica::raft_loop::Waiter;
 use super::replica::registry::Registry;
 use super::request_tracker;
@@ -63,6 +65,9 @@ use crate::catalog::MachineRecord;
 use crate::error::{Error, RATE_UNIT};
 use crate::id::{ClusterVersion, GroupId, NodeId};
 use crate::machine::batch::{Act, Operation};
+use crate::machine::guest::World;
+use crate::machine::isolation::InstanceRule;
+use crate::machine::principal::Principal;
 use crate::memory;
 use crate::messages::Applied;
 use crate::net::RpcError;
@@ -339,6 +344,21 @@ impl Router {
         }
         self.send_or_hold(group, admitted, waiter);
         Ok(())
+    }
+
+    /// Whether only separate batches can keep a command from seeing the globals of another user's. While the
+    /// cluster's version is held, the cluster's users share the instance of their batch.
+    fn is_private(&self, group: GroupId, operation: &Operation) -> bool {
+        let has_globals = |machine: &Machine| {
+            let rule = machine.open.as_ref().map(|open| InstanceRule::read(&*open.replica.read_state().view));
+            machine.world == World::Stored
+                && !is_builtin_kv(machine.module)
+                && !matches!(rule, Ok(Ok(InstanceRule::Shared | InstanceRule::Isolated)))
+        };
+        matches!(operation.act, Some(Act::Command(_)))
+            && self.catalog.load().version() < ClusterVersion::PRISTINE
+            && !Principal::of(&operation.user).is_stranger()
+            && self.registry.by_group(group).is_some_and(|machine| has_globals(&machine))
     }
 
     /// Counts a command for a machine that this node leads.

@@ -43,7 +43,7 @@ impl TableState {
         let seen = QueryView { index: applied.index.0, time: applied.time.0, revision: applied.revision.0 };
         let call_state = CallState::for_query(self.view.clone(), seen, applied).with_user(table_editor::USER);
         let pool = self.pools.ready(self.module)?;
-        match pool.1.query_fresh(call_state, seen, request.as_bytes(), self.budget).1 {
+        match pool.1.query_pristine(call_state, seen, request.as_bytes(), self.budget).1 {
             Ending::Answer(answer) => Ok(answer),
             Ending::Refused(refusal) => Err(Error::Guest(refusal.message)),
             Ending::Trapped(why) => Err(Error::Guest(format!("the guest trapped: {why}"))),

@@ -170,7 +170,7 @@ fn record(
         machine: &machine.record.name,
         world: machine.world,
         profile: open.components.profile(),
-        components: &|| Box::new(open.components.clone()),
+        components: &|| Box::new(open.components.uncounted()),
         applied: past.applied,
         view: past.view,
         is_whole,

@@ -46,7 +46,7 @@ impl Deadlines {
             |state: &ReadState, _: u64| idempotency::next_expiry_ms(&*state.view, &state.applied.settings);
         for_each_due(&mut self.key_expiries, visit, context, expiry_ms, |group| {
             let operation = Act::ExpireKeys(()).into();
-            context.raft_loop.send(RaftRequest::Propose { group, operation, waiter: None });
+            context.raft_loop.send(RaftRequest::of_host(group, operation));
         })?;
         let step_ms =
             |state: &ReadState, _: u64| Safeguards::read(&*state.view).map(|found| found.next_task_ms());
@@ -62,7 +62,7 @@ impl Deadlines {
             if records <= RECORDS_MAX {
                 // An empty trim changes nothing but the machine's time.
                 let operation = Act::Trim(0).into();
-                context.raft_loop.send(RaftRequest::Propose { group, operation, waiter: None });
+                context.raft_loop.send(RaftRequest::of_host(group, operation));
             }
         })
     }

@@ -62,7 +62,7 @@ impl Retention {
                     Found::Within { .. } => applied_state.history_first,
                 };
                 let operation = Act::Trim(first.0).into();
-                context.raft_loop.send(RaftRequest::Propose { group, operation, waiter: None });
+                context.raft_loop.send(RaftRequest::of_host(group, operation));
                 // Check again in every round, until the cut is applied.
                 0
             }

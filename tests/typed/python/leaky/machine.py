@@ -33,6 +33,11 @@ def anonymous_put(text: str) -> list[str]:
 
 
 @command
+def printed(text: str) -> None:
+    print(text)
+
+
+@command
 def refused(text: str) -> None:
     note(text)
     raise No

@@ -23,6 +23,8 @@ export const put = command({ args, returns }, ({ text }, { user = "" }) => {
 
 export const anonymousPut = command({ args, returns }, ({ text }) => note(text));
 
+export const printed = command({ args }, ({ text }) => console.log(text));
+
 export const refused = command({ args, throws: Failure }, ({ text }) => {
   note(text);
   throw Failure.refusal("no");

@@ -6,11 +6,11 @@ use wasm_encoder::{ComponentSectionId, SectionId};
 use wasmparser::{
     BinaryReader, CanonicalFunction, ComponentAlias, ComponentExport, ComponentExternalKind, ComponentImport,
     ComponentType, ComponentTypeRef, ExternalKind, FromReader, Import, ImportSectionReader, Instance,
-    SectionLimited, TypeRef,
+    TypeRef,
 };
 use wasmtime::{Result, bail, ensure};
 
-use crate::wasm::binary;
+use crate::wasm::binary::{self, entries};
 
 /// The number of kinds of core items that guests may use: functions, tables, memories and globals.
 pub const KINDS: usize = 4;
@@ -40,7 +40,7 @@ impl<'a> CoreModule<'a> {
 
     /// The entries of a section; none if the module lacks it.
     pub fn entries<T: FromReader<'a>>(&self, id: SectionId) -> Result<Vec<T>> {
-        binary::section(self.bytes, id)?.map_or(Ok(Vec::new()), entries)
+        Ok(binary::entries_in(self.bytes, id)?)
     }
 }
 
@@ -172,9 +172,4 @@ pub fn kind_of(ty: TypeRef) -> ExternalKind {
         TypeRef::Global(_) => ExternalKind::Global,
         TypeRef::Tag(_) => ExternalKind::Tag,
     }
-}
-
-/// Parses the content of a section.
-pub fn entries<'a, T: FromReader<'a>>(content: &'a [u8]) -> Result<Vec<T>> {
-    Ok(SectionLimited::new(BinaryReader::new(content, 0))?.into_iter().collect::<Result<_, _>>()?)
 }

@@ -1,4 +1,4 @@
-//! Selects the queries that are worth recording, which takes a fresh instance and a tracked read set.
+//! Selects the queries that are worth recording, which takes a tracked read set.
 //!
 //! A query is recorded at its second miss, and at the first one after a hit. While no hit follows, the
 //! intervals double. So queries that never repeat, always change or use the time cost little more than

@@ -130,7 +130,7 @@ impl Drop for RecentUpkeep {
 
 fn rerun_crash(open: &OpenMachine, due_ms: u64) {
     let Some((crash, view)) = open.replica.recent.pinned_crash(due_ms) else { return };
-    let stored = Stored::new(Box::new(open.components.clone()));
+    let stored = Stored::new(Box::new(open.components.uncounted()));
     let batch = Batch::read(crash.data.clone()).map_err(|fault| fault.to_string());
     let rows =
         batch.and_then(|batch| KnownRows::of_batch(stored, (&crash.before, view), (crash.index, &batch)));

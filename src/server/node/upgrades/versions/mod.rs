@@ -95,8 +95,7 @@ impl Versions {
         let found = self.registry.get(name).filter(|found| found.record.ready)?;
         let query = VersionsQuery { min_index: Some(index.0), ..VersionsQuery::default() };
         let answer = tokio::time::timeout(DESCRIBE_TIMEOUT, self.read(&found, query)).await.ok()?.ok()?;
-        Some(answer.status)
-            .filter(|status| status.last_index > 0 || status.isolated || status.shares_instances)
+        Some(answer.status).filter(|status| status.last_index > 0 || status.shares_instances)
     }
 
     /// A machine's status, and its creation and the changes of its module, oldest first.

@@ -102,7 +102,6 @@ impl Reading<'_> {
                 failed: alarm.has_failed,
             }),
             rolling_back: applied.is_rolling_back,
-            isolated: InstanceRule::read(&*self.state.view)? == InstanceRule::Isolated,
             shares_instances: InstanceRule::read(&*self.state.view)? == InstanceRule::Shared,
         })
     }

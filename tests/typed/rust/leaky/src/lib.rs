@@ -49,6 +49,11 @@ mod leaky {
     }
 
     #[command]
+    fn printed(ctx: &Context, text: &str) {
+        ctx.log(statehouse_guest::LogLevel::Info, text);
+    }
+
+    #[command]
     fn refused(_: &Context, text: &str) -> Result<(), Failure> {
         note(&[text]);
         Err(Failure::No)
