@@ -352,8 +352,8 @@ impl Parent<'_> {
                 Err(CompileError::TooLong { seconds_max: self.limits.seconds_max })
             }
             (Some(1), _) => Err(CompileError::Refused(said.trim().to_owned())),
-            // An allocation that fails aborts the process.
-            _ if said.contains("memory allocation of") => {
+            // An allocation that fails aborts the process, or makes one of Cranelift's own collections panic.
+            _ if said.contains("memory allocation of") || said.contains("unhandled out-of-memory error") => {
                 Err(CompileError::TooMuchMemory { memory_bytes_max: self.limits.memory_bytes_max })
             }
             // A panic or a crash, caused by the module.
