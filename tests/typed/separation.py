@@ -264,7 +264,9 @@ def secure(node: Node, issuer: Issuer) -> str:
     return token
 
 
-def new_callers(node: Node, root_token: str, issuer: Issuer, tables: Tables, has_access: bool) -> list[Caller]:
+def new_callers(
+    node: Node, root_token: str, issuer: Issuer, tables: Tables, has_access: bool
+) -> list[Caller]:
     functions = ["anonymous-put", "refused", "echo", "checked", *["board"] * has_access]
     with_row = ["put", "mine", *functions]
     callers = []
@@ -304,8 +306,8 @@ def check_rewinding(node: Node, token: str) -> None:
         status, answer = Client(node, token).call(function, {"text": text})
         assert status == http.HTTPStatus.OK, answer
     replica = json.loads(run_as(node, token, "machine", "show", "leaky", "--json"))["replica"]
-    # On a busy computer, a query may exceed the short budget of its first attempt.
-    assert replica["rewinds"] > 0 and replica["fresh_instances"].keys() <= {"trap"}, replica
+    # A large query exceeds the short budget of its first attempt.
+    assert replica["rewinds"] > 0 and replica["fresh_instances"].keys() <= {"budget"}, replica
 
 
 def check(folder: Path, component: Path, seed: int = 1, has_access: bool = True) -> str:

@@ -14,8 +14,10 @@ use crate::error::Fault;
 /// Why an instance was not rewound, so that a later call needs a fresh one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FreshReason {
-    /// A call has crashed or used up its budget. wasmtime never enters such an instance again.
+    /// A call has crashed. wasmtime never enters such an instance again.
     Trap,
+    /// A call has used up its budget, which is a trap too.
+    Budget,
     /// A program has ended its call without returning.
     Exit,
     /// A memory has grown.
@@ -31,7 +33,7 @@ pub(super) enum FreshReason {
 }
 
 /// The names of the reasons, in their order.
-const REASON_NAMES: [&str; 7] = ["trap", "exit", "growth", "handles", "component", "room", "node"];
+const REASON_NAMES: [&str; 8] = ["trap", "budget", "exit", "growth", "handles", "component", "room", "node"];
 
 /// What has become of a machine's used instances on this node.
 #[derive(Debug, Default)]

@@ -497,6 +497,9 @@ impl Live {
             (Ok(ending), None) => ending,
             (Err(error), None) => ending_of(&error, data),
         };
+        if matches!(ending, Ending::Exhausted(_)) && self.rewinder.is_ok() {
+            self.rewinder = Err(FreshReason::Budget);
+        }
         if !matches!(ending, Ending::Answer(_) | Ending::Refused(_)) {
             self.exports = Exported::Dead;
         } else if is_spent {

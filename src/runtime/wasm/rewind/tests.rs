@@ -207,24 +207,26 @@ fn huge_pages_hide_no_write() {
 }
 
 #[test]
-fn growth_and_a_trap_cost_one_instance_each_and_a_refusal_or_a_denial_none() {
+fn growth_a_trap_and_a_loop_cost_one_instance_each_and_a_refusal_or_a_denial_none() {
     let is = |letter: char| format!("(i32.eq (i32.load8_u {INPUT}) (i32.const {}))", u32::from(letter));
     let apply = format!(
         "(if {} (then (drop (memory.grow (i32.const 1)))))
         (if {} (then (drop (memory.grow (i32.const 60000)))))
         (if {} (then unreachable))
+        (if {} (then (loop (br 0))))
         (if {} (then (return (call $refuse (i32.const 3) (i32.const 0) (i32.const 0)))))
         (i32.store (i32.const 128) (memory.size)) (call $answer (i32.const 128) (i32.const 4))",
         is('g'),
         is('d'),
         is('t'),
+        is('l'),
         is('r')
     );
     let mut twins = Twins::of_text(2, "", &apply);
-    for letter in "-g-t-d-r-".bytes() {
+    for letter in "-g-t-l-d-r-".bytes() {
         twins.apply(&[letter]);
     }
-    twins.assert_counts(7, &[("growth", 1), ("trap", 1)]);
+    twins.assert_counts(8, &[("growth", 1), ("trap", 1), ("budget", 1)]);
 }
 
 /// A guest that answers with the number of a new handle, after `rest`. `start` runs in its instantiation.

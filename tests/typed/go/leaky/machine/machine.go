@@ -2,7 +2,6 @@
 package machine
 
 import (
-	"fmt"
 	"math"
 	"time"
 
@@ -36,7 +35,7 @@ func init() {
 		return note(user, text)
 	}, "")
 	guest.Command("anonymous-put(text)", func(_ *guest.Context, text string) []string { return note(text) }, "")
-	guest.Command("printed(text)", func(_ *guest.Context, text string) { fmt.Println(text) }, "")
+	guest.Command("printed(text)", func(_ *guest.Context, text string) { println(text) }, "")
 	guest.Command("refused(text)", func(_ *guest.Context, text string) *Failure {
 		note(text)
 		return &Failure{No: true}
