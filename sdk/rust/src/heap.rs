@@ -29,6 +29,7 @@ unsafe impl<A> Sync for Heap<A> {}
 static HEAP: Heap<System> = Heap::new(System);
 
 impl<A> Heap<A> {
+    #[cfg(all(target_family = "wasm", not(target_feature = "atomics")))]
     const fn new(overflow: A) -> Self {
         Heap {
             buffer: UnsafeCell::new([0; BUFFER_BYTES]),
@@ -115,7 +116,9 @@ mod tests {
     #[test]
     fn blocks_are_aligned_and_keep_their_bytes_and_the_buffer_is_used_again() {
         for seed in 1..=50_u64 {
-            let (heap, mut state, mut live) = (Heap::<System>::new(System), seed, Vec::new());
+            // SAFETY: a new heap has only zeros. It would not fit on the stack.
+            let heap = unsafe { Box::<Heap<System>>::new_zeroed().assume_init() };
+            let (mut state, mut live) = (seed, Vec::new());
             let mut below = |bound: usize| {
                 state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 (state >> 33) as usize % bound
