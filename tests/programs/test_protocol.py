@@ -58,12 +58,12 @@ class Protocol(unittest.TestCase):
             node.run("machine", "create", "relay", "--module", self.component)
 
             def insert():
-                return json.loads(node.run("call", "relay", "run", INSERT))
+                return node.run("call", "relay", "run", INSERT).strip()
 
             def replica():
                 return json.loads(node.run("machine", "show", "relay", "--json"))["replica"]
 
-            self.assertEqual([insert() for _ in range(3)], ['"1"|', '"2"|', '"3"|'])
+            self.assertEqual([insert() for _ in range(3)], ["'1'|", "'2'|", "'3'|"])
             self.assertEqual((replica()["rewinds"] >= 3, replica()["fresh_instances"]), (True, {}))
 
             node.run("machine", "share-instances", "relay", "on")
@@ -73,7 +73,7 @@ class Protocol(unittest.TestCase):
             request = urllib.request.Request(url, batch.encode(), {"content-type": "application/json"})
             with urllib.request.urlopen(request, timeout=TIMEOUT_S) as response:
                 self.assertEqual(response.read().count(b'"status":200,"length"'), 20)
-            self.assertEqual(insert(), '"24"|')
+            self.assertEqual(insert(), "'24'|")
 
     def test_rows_are_read_and_written(self):
         cell = "'table':'cells','key':['a',1]"
