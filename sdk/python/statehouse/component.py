@@ -5,6 +5,7 @@ import importlib
 import inspect
 import sys
 from collections.abc import Callable
+from functools import partial
 from types import MethodType, ModuleType
 from typing import Any, NoReturn
 
@@ -14,6 +15,7 @@ from .context import Context, NoMessagesError, TooManyLeasesError, UnknownLeaseE
 from .describe import describe
 from .fast.events import inline_events
 from .fast.host import add_shortcut
+from .fast.warming import warm_up
 from .machine import DESCRIBE, Machine, SharedQuery
 from .outbox import BadNameError, Messages, OutboxFullError, Outcome, Status, TooFarError, TooLargeError
 from .refusals import RefusedError
@@ -265,13 +267,20 @@ def behavior_of(module: ModuleType) -> type:
     new_context, event, runners = machine.context_class, machine.event, machine.command_runners
     context.current = host
     input_context = _shorten_entry(machine)
+    emitters = []
     if event:
         for name in sorted({each.entry.__module__ for each in machine.functions} & sys.modules.keys()):
-            inline_events(sys.modules[name], event, input_context)
+            emitters += inline_events(sys.modules[name], event, input_context)
 
     class Behavior:
         # The build calls this after it has run the imports inside functions.
         statehouse_find_tables = staticmethod(find_tables)
+
+        def statehouse_warm_up(self) -> None:
+            """The build calls this last."""
+            ctx, at = _types.Context(1, 0, 1, 1), _types.View(1, 1, 1)
+            senders = {"command": partial(self.apply, ctx), "query": partial(self.query, at)}
+            warm_up(machine, emitters, ctx, senders)
 
         def apply(self, ctx: Context, given: Any) -> bytes:
             try:

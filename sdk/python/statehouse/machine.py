@@ -320,8 +320,13 @@ def _forget_call() -> None:
 
 
 def _runners(functions: Mapping[str, Function]) -> dict[bytes, Runner]:
-    """Returns the generated code of functions, by the bytes before the first colon of their requests."""
-    return {f'{{"{name}"'.encode(): run for name in functions if (run := runner_of(functions[name]))}
+    """Returns the generated code of functions, by the heads of their requests."""
+    return {_head_of(name): run for name in functions if (run := runner_of(functions[name]))}
+
+
+def _head_of(name: str) -> bytes:
+    """Returns the bytes before the first colon of a function's requests."""
+    return f'{{"{name}"'.encode()
 
 
 def _parameter(function: str, parameter: inspect.Parameter, hints: Mapping[str, Any]) -> Field:
@@ -416,6 +421,11 @@ class Machine:
                 index.prepare()
         for table in self.tables.values():
             specialize(table)
+
+    def runner_of(self, function: Function) -> Runner | None:
+        """Returns the generated code of a command or a query, if it has any."""
+        runners = self.command_runners if function.kind == "command" else self._query_runners
+        return runners.get(_head_of(function.name))
 
     def _hook(self, kind: str) -> Function | None:
         found = [function for function in self.functions if function.kind == kind]

@@ -29,7 +29,7 @@ macro_rules! with_library {
             "client/tasks.py", "client/threads.py", "client/tokens.py",
             "client/transport.py", "client/watch.py",
             "fast/__init__.py", "fast/events.py", "fast/functions.py", "fast/host.py", "fast/reading.py",
-            "fast/source.py", "fast/tables.py", "fast/writing.py")
+            "fast/source.py", "fast/tables.py", "fast/warming.py", "fast/writing.py")
     };
     (@ $($own:expr),*; $readme:literal, $($file:literal),*) => {
         &[

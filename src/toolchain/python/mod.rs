@@ -239,8 +239,8 @@ fn link_libraries(component: &Path, kept: &[&str]) -> anyhow::Result<()> {
         None => {}
         Some(Ok(linked)) => project_build::write(component, &linked)?,
         Some(Err(why)) => output::notice(format_args!(
-            "warning: each batch may take a millisecond longer, because the component's libraries cannot be \
-             linked into one module: {why:#}"
+            "warning: each fresh instance may take a millisecond longer, because the component's libraries \
+             cannot be linked into one module: {why:#}"
         )),
     }
     Ok(())

@@ -7,12 +7,12 @@ components do this, and only for classes that run no code of the program.
 import ast
 import inspect
 import warnings
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from types import CodeType, ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 
 from ..classes import Layout
-from ..codec import CaseCodec, Codec, RecordCodec, VariantCodec
+from ..codec import CaseCodec, Codec, RecordCodec, StringCodec, VariantCodec
 from .host import calling
 from .source import Source
 from .writing import Writer, event_key, is_inline_record
@@ -20,29 +20,40 @@ from .writing import Writer, event_key, is_inline_record
 _Fields = Mapping[str, Codec]
 
 
-def inline_events(module: ModuleType, events: VariantCodec, context_class: type) -> None:
+class Emitter(NamedTuple):
+    """The function for one call of `emit`."""
+
+    emit: Callable[..., None]
+    takes: list[Codec | type]
+    """For each parameter after the context: its codec, or the class that the call passes."""
+
+
+def inline_events(module: ModuleType, events: VariantCodec, context_class: type) -> list[Emitter]:
     """Replaces the code of a module's functions, if the module's source compiles to exactly that code."""
     try:
         with warnings.catch_warnings(action="ignore"):
             tree, file = ast.parse(inspect.getsource(module)), inspect.getfile(module)
             before = compile(tree, file, "exec", dont_inherit=True)
-            _rewrite(tree, vars(module), events, context_class)
+            emitters = _rewrite(tree, vars(module), events, context_class)
             after = compile(tree, file, "exec", dont_inherit=True)
     except (OSError, TypeError, SyntaxError, RecursionError):
-        return
+        return []
     replacements = dict(zip(_functions(before), _functions(after), strict=True))
     for member in vars(module).values():
         function = inspect.unwrap(member) if inspect.isfunction(member) else None
         if inspect.isfunction(function) and function.__globals__ is vars(module):
             function.__code__ = replacements.get(function.__code__, function.__code__)
+    return emitters
 
 
 def _functions(module: CodeType) -> Iterator[CodeType]:
     return filter(inspect.iscode, module.co_consts)
 
 
-def _rewrite(tree: ast.Module, scope: dict[str, Any], events: VariantCodec, context_class: type) -> None:
-    nodes = list(ast.walk(tree))
+def _rewrite(
+    tree: ast.Module, scope: dict[str, Any], events: VariantCodec, context_class: type
+) -> list[Emitter]:
+    nodes, emitters = list(ast.walk(tree)), []
     variables = {node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)}
     variables |= {node.arg for node in nodes if isinstance(node, ast.arg)}
     classes = {name: each for name, each in scope.items() if type(each) is type and name not in variables}
@@ -56,6 +67,8 @@ def _rewrite(tree: ast.Module, scope: dict[str, Any], events: VariantCodec, cont
                     scope[helper] = emit
                     node.func = ast.copy_location(ast.Name(helper, ast.Load()), node.func)
                     node.args, node.keywords = [receiver, *site.arguments.values()], []
+                    emitters.append(Emitter(emit, [site.takes[name] for name in site.arguments]))
+    return emitters
 
 
 def _fields_of(codec: Codec) -> _Fields:
@@ -69,6 +82,7 @@ class _CallSite:
     def __init__(self, classes: Mapping[str, type]) -> None:
         self.arguments: dict[str, ast.expr] = {}
         """The program's expression for each parameter, in the order of their evaluation."""
+        self.takes: dict[str, Codec | type] = {"key": StringCodec()}
         self._classes = classes
         self._source = Source()
         self._writer = Writer(self._source)
@@ -116,7 +130,7 @@ class _CallSite:
         ):
             return None
         cls, parts = self._source.variable(), list[str]()
-        self.arguments[cls] = node.func
+        self.arguments[cls], self.takes[cls] = node.func, self._classes[node.func.id]
         self._writer.conditions.append(f"{cls} is {self._source.constant(layout.cls)}")
         variables = self._writer.fields[name] = {label: self._source.variable() for label in labels}
         for (label, variable), value in zip(variables.items(), values, strict=True):
@@ -125,6 +139,6 @@ class _CallSite:
                 value, codec.layout, _fields_of(codec), variable
             )
             if not inner:
-                self.arguments[variable] = value
+                self.arguments[variable], self.takes[variable] = value, codec
             parts.append(f"{label}=" * (len(parts) >= len(node.args)) + (inner or variable))
         return f"{cls}({', '.join(parts)})"

@@ -1,6 +1,8 @@
 """Generates calls of the host. In a component they bypass the bindings, which only forward arguments."""
 
-from collections.abc import Callable
+import contextlib
+import sys
+from collections.abc import Callable, Iterator, Mapping
 from types import FunctionType, SimpleNamespace
 
 from .. import context
@@ -45,3 +47,14 @@ def calling(source: Source, name: str, arguments: str) -> str:
     # `call_import` is no constant: the build replaces it while a module is being imported.
     direct = f"{source.constant(runtime)}.call_import({number}, ({listed},))"
     return f"({general} if {module}.current is not {source.constant(host)} else {direct})"
+
+
+@contextlib.contextmanager
+def made_up_store(rows: Mapping[bytes, bytes]) -> Iterator[None]:
+    """Stands in for the host during the build: reads find these rows, and all other calls do nothing."""
+    runtime = vars(sys.modules[_RUNTIME])
+    original, runtime["call_import"] = runtime["call_import"], lambda _, arguments: rows.get(arguments[0])
+    try:
+        yield
+    finally:
+        runtime["call_import"] = original

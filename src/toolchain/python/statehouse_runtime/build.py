@@ -55,6 +55,9 @@ def load() -> dict[str, object]:
     gc.collect()
     gc.freeze()
     heap.close_holes()
+    # Last, so that the interpreter's lists of free objects stay filled.
+    if warm_up := getattr(exports.get("Behavior"), "statehouse_warm_up", None):
+        warm_up()
     return exports
 
 
