@@ -34,6 +34,15 @@ class Compilers(unittest.TestCase):
         component = passes_its_scenario(project)
         self.assertIn("no difference", run(STATEHOUSE, "module", "check", component, "--count", "10"))
 
+        # `leave` calls `exit`.
+        with cluster(self.folder / "rewinding", 1) as [node]:
+            node.run("machine", "create", "m", "--module", component)
+            for call in [["allocate", 1], ["leave"]] * 2:
+                node.run("call", "m", *call)
+            replica = json.loads(node.run("machine", "show", "m", "--json"))["replica"]
+        has_heap = source in ("Main.kt", "main.cpp", "main.lua")
+        self.assertEqual(list(replica["fresh_instances"]), ["component"] * has_heap, replica)
+
     def template(self, language, source, target):
         project = new(self.folder, "notes", language)
         self.assertTrue(returns_awkward_texts(passes_its_scenario(project)))

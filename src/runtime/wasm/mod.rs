@@ -16,7 +16,7 @@
 //! - [`guest`]: the instances for a machine's inputs; [`query`]: those for its queries; `parts`: the second
 //!   part of a query with an access function
 //! - `shared`: compiles a component in parts, for development; `prepare`: rewrites components during a build;
-//!   `binary`: the sections that these rewrite
+//!   `binary`: the sections that these rewrite; `additions`: appends to them
 //! - `heap`: the rules for WasmGC and exceptions; `cursors`: seals the cursors of pages
 //! - `epoch`: advances wasmtime's epochs, which enforce time limits
 //! - `bindings`: the types of the contract; `host`: its functions; `wasi`: the small deterministic part of
@@ -34,6 +34,7 @@ pub mod query;
 pub mod rules;
 pub mod validate;
 
+mod additions;
 mod binary;
 mod bindings;
 mod cursors;

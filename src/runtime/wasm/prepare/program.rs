@@ -2,6 +2,11 @@
 //!
 //! The component keeps all of its parts. Three core modules are added, and its export `behavior` then leads
 //! to the first of them, the runner. `guests/runner` has their sources.
+//!
+//! # Layout
+//! - `returning`: rewrites the program so that its instance can be rewound
+
+mod returning;
 
 use std::collections::HashMap;
 
@@ -115,7 +120,7 @@ fn instantiate(bytes: &mut Vec<u8>, [apply, query]: &[Lift; 2], parts: &ProgramP
     lowered.append_to_component(bytes);
     let process = PROCESS_FUNCTIONS.into_iter().zip(types.function_count()..);
 
-    let (program, imported) = with_distinct_imports(parts.program)?;
+    let (program, imported) = with_distinct_imports(&returning::rewritten(parts.program)?)?;
     for module in [parts.runner, &program, parts.memory] {
         binary::append(bytes, ComponentSectionId::CoreModule.into(), module);
     }

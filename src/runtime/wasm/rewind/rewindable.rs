@@ -6,10 +6,9 @@
 use std::borrow::Cow;
 
 use wasm_encoder::{
-    Alias, CanonicalFunctionSection, CanonicalOption, CodeSection, ComponentAliasSection,
-    ComponentExportKind, ComponentExportSection, ComponentSection, ComponentSectionId, ComponentTypeSection,
-    ComponentValType, ConstExpr, Encode, ExportKind, ExportSection, Function, FunctionSection, GlobalSection,
-    GlobalType, MemArg, PrimitiveValType, Section, SectionId, TypeSection, ValType,
+    Alias, CanonicalFunctionSection, CanonicalOption, ComponentAliasSection, ComponentExportKind,
+    ComponentExportSection, ComponentSection, ComponentSectionId, ComponentTypeSection, ComponentValType,
+    ExportKind, Function, MemArg, PrimitiveValType, SectionId, ValType,
 };
 use wasmparser::types::Types;
 use wasmparser::{
@@ -19,6 +18,7 @@ use wasmparser::{
 use wasmtime::{Result, bail, ensure};
 
 use super::handles::HandleKind;
+use crate::wasm::additions::{ModuleAdditions, zero};
 use crate::wasm::binary::{self, HEADER_BYTES, entries, entries_in};
 use crate::wasm::heap;
 
@@ -44,23 +44,6 @@ const CORE_UNDO: &str = "statehouse:rewind-undo";
 
 /// The copies of more globals would take much of the room that the pool has for an instance.
 const GLOBALS_MAX: usize = 10_000;
-
-/// The sections of a core module, in the order that the format demands.
-const SECTION_ORDER: [SectionId; 13] = [
-    SectionId::Type,
-    SectionId::Import,
-    SectionId::Function,
-    SectionId::Table,
-    SectionId::Memory,
-    SectionId::Tag,
-    SectionId::Global,
-    SectionId::Export,
-    SectionId::Start,
-    SectionId::Element,
-    SectionId::DataCount,
-    SectionId::Code,
-    SectionId::Data,
-];
 
 /// Returns a validated component with the added exports, unless it cannot be rewound or has them already.
 pub fn rewindable(component: &[u8]) -> Cow<'_, [u8]> {
@@ -299,10 +282,10 @@ fn rewritten_module(module: &[u8]) -> Result<Vec<u8>> {
     let mutable = own.filter(|(_, global)| global.ty.mutable);
     let mutable = Vec::from_iter(mutable.map(|(index, global)| (index, global.ty.content_type)));
     if !mutable.is_empty() {
-        additions.add_for_globals(&mutable)?;
+        add_for_globals(&mut additions, &mutable)?;
     }
     if !entries_in::<wasmparser::MemoryType>(module, SectionId::Memory)?.is_empty() {
-        additions.add_for_memory();
+        add_for_memory(&mut additions);
     }
     additions.merge_into(module)
 }
@@ -326,117 +309,37 @@ fn check_keeps_tables_and_segments(module: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// The entries to append to the sections of a core module.
-#[derive(Default)]
-struct ModuleAdditions {
-    types: TypeSection,
-    functions: FunctionSection,
-    globals: GlobalSection,
-    exports: ExportSection,
-    code: CodeSection,
-    /// The numbers of entries that the module has, with its imports.
-    type_count: u32,
-    function_count: u32,
-    global_count: u32,
+fn add_for_globals(additions: &mut ModuleAdditions, mutable: &[(u32, wasmparser::ValType)]) -> Result<()> {
+    ensure!(mutable.len() <= GLOBALS_MAX, "it has too many globals");
+    let mut save = Function::new([]);
+    let mut reset = Function::new([]);
+    for &(global, ty) in mutable {
+        ensure!(!ty.is_reference_type(), "it has a reference in a mutable global");
+        let ty = ty.try_into()?;
+        let copy = additions.global(ty, zero(ty));
+        save.instructions().global_get(global).global_set(copy);
+        reset.instructions().global_get(copy).global_set(global);
+    }
+
+    additions.exported_function(CORE_SAVE, &[], &[], save);
+    additions.exported_function(CORE_RESET, &[], &[], reset);
+    Ok(())
 }
 
-impl ModuleAdditions {
-    fn new(types: &Types) -> ModuleAdditions {
-        let types = types.as_ref();
-        ModuleAdditions {
-            type_count: types.core_type_count_in_module(),
-            function_count: types.function_count(),
-            global_count: types.global_count(),
-            ..ModuleAdditions::default()
-        }
-    }
+/// A list is returned through the memory, so its first 8 bytes are borrowed until the post-return.
+fn add_for_memory(additions: &mut ModuleAdditions) {
+    let first_bytes = MemArg { offset: 0, align: 3, memory_index: 0 };
+    let borrowed = additions.global(ValType::I64, zero(ValType::I64));
+    additions.export(CORE_MEMORY, ExportKind::Memory, 0);
 
-    fn add_for_globals(&mut self, mutable: &[(u32, wasmparser::ValType)]) -> Result<()> {
-        ensure!(mutable.len() <= GLOBALS_MAX, "it has too many globals");
-        let mut save = Function::new([]);
-        let mut reset = Function::new([]);
-        for &(global, ty) in mutable {
-            let copy = match ty {
-                wasmparser::ValType::I32 => self.global(ValType::I32, &ConstExpr::i32_const(0)),
-                wasmparser::ValType::I64 => self.global(ValType::I64, &ConstExpr::i64_const(0)),
-                wasmparser::ValType::F32 => self.global(ValType::F32, &ConstExpr::f32_const(0.0.into())),
-                wasmparser::ValType::F64 => self.global(ValType::F64, &ConstExpr::f64_const(0.0.into())),
-                wasmparser::ValType::V128 => self.global(ValType::V128, &ConstExpr::v128_const(0)),
-                wasmparser::ValType::Ref(_) => bail!("it has a reference in a mutable global"),
-            };
-            save.instructions().global_get(global).global_set(copy);
-            reset.instructions().global_get(copy).global_set(global);
-        }
+    let mut show = Function::new([]);
+    show.instructions().i32_const(0).i64_load(first_bytes).global_set(borrowed);
+    // The list's address is 0. Its length is the upper half, and a page has 2^16 bytes.
+    show.instructions().i32_const(0).memory_size(0).i64_extend_i32_u().i64_const(32 + 16).i64_shl();
+    show.instructions().i64_store(first_bytes).i32_const(0);
+    additions.exported_function(CORE_SHOW, &[], &[ValType::I32], show);
 
-        self.function(CORE_SAVE, &[], &[], save);
-        self.function(CORE_RESET, &[], &[], reset);
-        Ok(())
-    }
-
-    /// A list is returned through the memory, so its first 8 bytes are borrowed until the post-return.
-    fn add_for_memory(&mut self) {
-        let first_bytes = MemArg { offset: 0, align: 3, memory_index: 0 };
-        let borrowed = self.global(ValType::I64, &ConstExpr::i64_const(0));
-        self.exports.export(CORE_MEMORY, ExportKind::Memory, 0);
-
-        let mut show = Function::new([]);
-        show.instructions().i32_const(0).i64_load(first_bytes).global_set(borrowed);
-        // The list's address is 0. Its length is the upper half, and a page has 2^16 bytes.
-        show.instructions().i32_const(0).memory_size(0).i64_extend_i32_u().i64_const(32 + 16).i64_shl();
-        show.instructions().i64_store(first_bytes).i32_const(0);
-        self.function(CORE_SHOW, &[], &[ValType::I32], show);
-
-        let mut undo = Function::new([]);
-        undo.instructions().i32_const(0).global_get(borrowed).i64_store(first_bytes);
-        self.function(CORE_UNDO, &[ValType::I32], &[], undo);
-    }
-
-    fn global(&mut self, val_type: ValType, zero: &ConstExpr) -> u32 {
-        self.globals.global(GlobalType { val_type, mutable: true, shared: false }, zero);
-        take(&mut self.global_count)
-    }
-
-    fn function(&mut self, name: &str, parameters: &[ValType], results: &[ValType], mut body: Function) {
-        body.instructions().end();
-        self.types.ty().function(parameters.iter().copied(), results.iter().copied());
-        self.functions.function(take(&mut self.type_count));
-        self.exports.export(name, ExportKind::Func, take(&mut self.function_count));
-        self.code.function(&body);
-    }
-
-    fn merge_into(self, module: &[u8]) -> Result<Vec<u8>> {
-        if self.functions.is_empty() {
-            return Ok(module.to_vec());
-        }
-        let mut added = module[..HEADER_BYTES].to_vec();
-        let sections: [&dyn Section; 5] =
-            [&self.types, &self.functions, &self.globals, &self.exports, &self.code];
-        sections.iter().for_each(|section| section.append_to(&mut added));
-
-        let mut merged = module[..HEADER_BYTES].to_vec();
-        for id in SECTION_ORDER {
-            match (binary::section(module, id)?, binary::section(&added, id)?) {
-                (Some(own), Some(more)) => binary::append(&mut merged, id.into(), &joined(own, more)?),
-                (Some(only), None) | (None, Some(only)) => binary::append(&mut merged, id.into(), only),
-                (None, None) => {}
-            }
-        }
-        for (id, content) in binary::sections(module)? {
-            if id == SectionId::Custom as u8 {
-                binary::append(&mut merged, id, content);
-            }
-        }
-        Ok(merged)
-    }
-}
-
-/// Joins the contents of two sections of one kind. Each begins with the number of its entries.
-fn joined(first: &[u8], second: &[u8]) -> Result<Vec<u8>> {
-    let mut readers = [first, second].map(|content| wasmparser::BinaryReader::new(content, 0));
-    let mut content = Vec::new();
-    (readers[0].read_var_u32()? + readers[1].read_var_u32()?).encode(&mut content);
-    for mut reader in readers {
-        content.extend(reader.read_bytes(reader.bytes_remaining())?);
-    }
-    Ok(content)
+    let mut undo = Function::new([]);
+    undo.instructions().i32_const(0).global_get(borrowed).i64_store(first_bytes);
+    additions.exported_function(CORE_UNDO, &[ValType::I32], &[], undo);
 }
