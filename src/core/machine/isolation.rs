@@ -117,6 +117,14 @@ impl BatchRun<'_> {
         Ok(done())
     }
 
+    /// Follows a guard's rollback: the operator may have chosen sharing only for the module that has gone.
+    pub(super) fn end_sharing(&mut self) -> Result<(), Fault> {
+        if self.version >= ClusterVersion::PRISTINE && self.instance_rule()? == InstanceRule::Shared {
+            self.switch_rule(InstanceRule::Shared, false)?;
+        }
+        Ok(())
+    }
+
     /// Whether the next input begins pristine, by the rule of cluster version 12.
     pub(super) fn begins_pristine(&mut self) -> Result<bool, Fault> {
         let has_rule = self.version >= ClusterVersion::PRISTINE && !self.is_resident();

@@ -264,6 +264,9 @@ impl BatchRun<'_> {
                 run.record_change(cause, &rollback.module, present).map(|()| done())
             })?;
             self.module = rollback.module();
+            if rollback.by_guard {
+                self.end_sharing()?;
+            }
         }
         if let Some((crashes, until_ms)) = fired {
             let (index, time_ms, module) = (self.index.0, self.time_ms, present.0.to_vec());

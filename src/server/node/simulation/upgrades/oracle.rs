@@ -50,7 +50,7 @@ pub(super) struct Oracle {
     /// While the state is rolled back: the revision before.
     lost_revision: Option<Revision>,
     time_ms: u64,
-    /// No rollback changes these two.
+    /// No rollback changes the seed, and only that of a guard changes the rule.
     seed: Option<Vec<u8>>,
     instance_rule: InstanceRule,
     pub tripwire: TripwireModel,
@@ -290,6 +290,9 @@ impl Oracle {
         assert!(!rollback.by_guard || matches!(guard, Some((_, 0))), "a guard fires too early");
         self.counts.add(if rollback.by_guard { "rollback by a guard" } else { "rollback" });
         self.present.module = self.present.earlier.pop().expect("an earlier module");
+        if rollback.by_guard {
+            self.switch(InstanceRule::Shared, false);
+        }
     }
 
     /// Carries out an input of the scripted guest.
