@@ -95,3 +95,6 @@ const runner = {
 };
 
 export const { behavior } = exportsOf({ behavior: runner }, engine, false);
+
+// A large call passes through many copies. This buffer is freed at once, and leaves room for them.
+new ArrayBuffer(4 << 20);

@@ -64,6 +64,7 @@ class Protocol(unittest.TestCase):
                 return json.loads(node.run("machine", "show", "relay", "--json"))["replica"]
 
             self.assertEqual([insert() for _ in range(3)], ["'1'|", "'2'|", "'3'|"])
+            self.assertEqual(node.run("call", "relay", "run", "2" + "x" * 60_000).strip(), "")
             self.assertEqual((replica()["rewinds"] >= 3, replica()["fresh_instances"]), (True, {}))
 
             node.run("machine", "share-instances", "relay", "on")
