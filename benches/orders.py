@@ -165,7 +165,7 @@ def start_servers(bench: Bench, options: argparse.Namespace) -> list[Server]:
 
     def start(
         machine: str, setup: Setup, suffix: str, references: list[Server], upgrades: bool = False
-    ) -> Server:
+    ) -> Machine:
         component = (
             bench.component(setup.program, machine) if machine in LANGUAGES else Path(machine).resolve()
         )
@@ -179,7 +179,10 @@ def start_servers(bench: Bench, options: argparse.Namespace) -> list[Server]:
         return server
 
     for machine in options.machines:
-        baselines = [start(machine, Setup(program), f" on {program}", []) for program in options.baseline]
+        baselines: list[Server] = [start(machine, Setup(each), f" on {each}", []) for each in options.baseline]
+        if options.shared:
+            baselines.append(shared := start(machine, measured, " with sharing", []))
+            bench.run(*shared.node.command("machine", "share-instances", "orders", "on"))
         fresh = start(machine, measured, "", baselines)
         if options.upgraded:
             start(machine, measured, " after an upgrade", [fresh], upgrades=True)
@@ -280,6 +283,7 @@ def parse_options() -> argparse.Namespace:
         help="for all nodes but the baselines: --serve='--config /a.toml'",
     )
     add("--env", action="append", default=[], metavar="NAME=VALUE", help="for all nodes but the baselines")
+    add("--shared", action="store_true", help="also measure each machine with shared instances")
     add("--upgraded", action="store_true", help="also measure each machine while it keeps a former state")
     add("--read-delay", type=float, metavar="MS", help="delay and count the nodes' reads of .sst files")
     add(
