@@ -179,7 +179,9 @@ def start_servers(bench: Bench, options: argparse.Namespace) -> list[Server]:
         return server
 
     for machine in options.machines:
-        baselines: list[Server] = [start(machine, Setup(each), f" on {each}", []) for each in options.baseline]
+        baselines: list[Server] = [
+            start(machine, Setup(each), f" on {each}", []) for each in options.baseline
+        ]
         if options.shared:
             baselines.append(shared := start(machine, measured, " with sharing", []))
             bench.run(*shared.node.command("machine", "share-instances", "orders", "on"))
