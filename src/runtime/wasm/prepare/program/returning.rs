@@ -18,6 +18,7 @@ use wasmtime::Result;
 use crate::wasm::additions::{ModuleAdditions, zero};
 use crate::wasm::binary::{self, HEADER_BYTES, entries_in};
 use crate::wasm::heap;
+use crate::wasm::validate::Bounds;
 
 /// The reserve, in pages of 64 KiB: 16 MiB. Go's runtime takes about half of that at its start.
 const RESERVE_PAGES: u64 = 256;
@@ -43,7 +44,8 @@ pub(super) fn rewritten(program: &[u8]) -> Result<Vec<u8>> {
             let minimum = (memory.initial + RESERVE_PAGES).min(memory.maximum.unwrap_or(PAGES_MAX));
             MemorySection::new().memory(MemoryType { minimum, ..memory.into() }).append_to(&mut bytes);
         } else if id == SectionId::Code as u8 {
-            rewriter.code(content, &types)?.append_to(&mut bytes);
+            let Some(code) = rewriter.code(content, &types)? else { return Ok(program.to_vec()) };
+            code.append_to(&mut bytes);
         } else {
             binary::append(&mut bytes, id, content);
         }
@@ -85,13 +87,18 @@ impl CodeRewriter {
         Ok(rewriter)
     }
 
-    fn code(&self, content: &[u8], types: &Types) -> Result<CodeSection> {
+    /// Returns `None` if a function would outgrow the limit of an upload.
+    fn code(&self, content: &[u8], types: &Types) -> Result<Option<CodeSection>> {
         let mut code = CodeSection::new();
         for (function, body) in (self.imported_functions..).zip(binary::entries::<FunctionBody>(content)?) {
             let results = types[types.as_ref().core_function_at(function)].unwrap_func().results();
-            code.raw(&self.body(content, &body, &self.return_after_exit(results)?)?);
+            let body = self.body(content, &body, &self.return_after_exit(results)?)?;
+            if body.len() as u64 > Bounds::default().function_bytes_max {
+                return Ok(None);
+            }
+            code.raw(&body);
         }
-        Ok(code)
+        Ok(Some(code))
     }
 
     /// The instructions that follow each call in a function with these results. Nobody reads the results.
@@ -223,6 +230,16 @@ mod tests {
             let (notes, found, _) = run("1", items, &start);
             assert_eq!((notes, found), (vec![1], exited));
         }
+    }
+
+    #[test]
+    fn a_program_stays_as_it_is_if_a_function_would_become_too_long() {
+        let text = format!(
+            r#"(module (import "wasi" "proc_exit" (func (param i32))) (memory 1) (func $f {}))"#,
+            "call $f ".repeat(140_000)
+        );
+        let program = wat::parse_str(text).unwrap();
+        assert!(rewritten(&program).unwrap() == program);
     }
 
     #[test]
