@@ -58,7 +58,7 @@ def _sample(codec: codecs.Codec, number: int = 1) -> Any:
             return float(number)
         case codecs.StringCodec():
             return f"sample {number}"
-        case codecs.EnumCodec():
+        case codecs.EnumCodec() if getattr(codec.cls.__hash__, "__module__", "enum") == "enum":
             return next(iter(codec.members.values()))
         case codecs.OptionCodec():
             return _sample(codec.some, number)
