@@ -98,7 +98,7 @@ async fn prepare(client: &Client, action: &DeployAction<'_>) -> anyhow::Result<(
         }
         DeployAction::Configure(name, _)
         | DeployAction::Replicate(name, _)
-        | DeployAction::ShareInstances(name, _) => (*name, None),
+        | DeployAction::ShareInstances(name, ..) => (*name, None),
         _ => return Ok(()),
     };
     // A question about any module needs the right `manage`, also before the machine exists.

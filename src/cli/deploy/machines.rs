@@ -54,6 +54,22 @@ impl DeployedMachine {
     }
 }
 
+/// Sets the sharing. Fails, and ends the sharing again, if a guard has returned since `last_index`.
+pub async fn share_instances(
+    client: &Client,
+    name: &str,
+    is_on: bool,
+    last_index: u64,
+) -> anyhow::Result<()> {
+    client.share_instances(name, is_on).await?;
+    let alarm = client.machine_history(name).await?.versions.and_then(|status| status.alarm);
+    if let Some(alarm) = alarm.filter(|alarm| is_on && alarm.index > last_index && !alarm.failed) {
+        client.share_instances(name, false).await?;
+        anyhow::bail!("{name}: {}. Deploy a corrected version", alarm_text(&alarm));
+    }
+    Ok(())
+}
+
 /// A machine of the application, with its module.
 #[derive(Clone, Copy)]
 pub struct MachineTarget<'a> {
@@ -115,8 +131,9 @@ impl<'a> MachineTarget<'a> {
         let is_shared = found.is_some_and(DeployedMachine::shares_instances);
         let change = spec.shares_instances.filter(|wanted| *wanted != is_shared);
         let plan_sharing = |is_on: bool, plan: &mut DeployPlan<'a>| {
-            let step =
-                plan.add("change", "sharing", &spec.name, DeployAction::ShareInstances(&spec.name, is_on));
+            let last_index = found.map_or(0, |found| found.status.last_index);
+            let action = DeployAction::ShareInstances(&spec.name, is_on, last_index);
+            let step = plan.add("change", "sharing", &spec.name, action);
             step.replacing(is_shared).details.push(format!("share_instances = {is_on}"));
         };
 

@@ -10,7 +10,7 @@ use statehouse_internal_client::access::{
     AnonymousAccess, ApplicationPart, BindingAction, EnvironmentRole, Issuer, PartKind, RoleGrant,
 };
 
-use super::machines::{MachineTarget, PlannedUpgrade};
+use super::machines::{MachineTarget, PlannedUpgrade, share_instances};
 use super::site::SiteUpload;
 use crate::cli::generate::GeneratedClient;
 use crate::cli::output;
@@ -57,7 +57,8 @@ pub enum DeployAction<'a> {
     Upgrade(PlannedUpgrade<'a>),
     Configure(&'a str, Box<Settings>),
     Replicate(&'a str, u32),
-    ShareInstances(&'a str, bool),
+    /// With the index of the machine's last change before this deployment.
+    ShareInstances(&'a str, bool, u64),
     /// Also adds the role if it is missing.
     Grant(String, Vec<RoleGrant>),
     Revoke(String, Vec<RoleGrant>),
@@ -135,8 +136,8 @@ impl DeployAction<'_> {
             Self::Replicate(name, replicas) => {
                 client.set_replicas(name, *replicas).await.map(|_| Vec::new())?
             }
-            Self::ShareInstances(name, is_on) => {
-                client.share_instances(name, *is_on).await.map(|_| Vec::new())?
+            Self::ShareInstances(name, is_on, last_index) => {
+                share_instances(client, name, *is_on, *last_index).await.map(|()| Vec::new())?
             }
             Self::SetDestination(request, options) => {
                 client.set_destination(request.clone(), DestinationOptions::clone(options)).await?.late_nodes

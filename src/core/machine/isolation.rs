@@ -104,7 +104,8 @@ impl BatchRun<'_> {
         if self.is_resident() {
             return Ok(Outcome::Host(HostCode::Invalid));
         }
-        let rule = match self.instance_rule()? {
+        let former = self.instance_rule()?;
+        let rule = match former {
             _ if is_on => rule,
             present if present == rule => InstanceRule::default(),
             present => present,
@@ -112,17 +113,12 @@ impl BatchRun<'_> {
         self.host_rows().0.put(Table::Leases, ISOLATION_ROW.to_vec(), rule.row());
         self.isolation.rule = Some(rule);
         if self.version >= ClusterVersion::PRISTINE {
+            if rule != former {
+                self.safeguards.is_sharing_new = rule == InstanceRule::Shared;
+            }
             self.drop_instance();
         }
         Ok(done())
-    }
-
-    /// Follows a guard's rollback: the operator may have chosen sharing only for the module that has gone.
-    pub(super) fn end_sharing(&mut self) -> Result<(), Fault> {
-        if self.version >= ClusterVersion::PRISTINE && self.instance_rule()? == InstanceRule::Shared {
-            self.switch_rule(InstanceRule::Shared, false)?;
-        }
-        Ok(())
     }
 
     /// Whether the next input begins pristine, by the rule of cluster version 12.

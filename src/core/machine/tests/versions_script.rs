@@ -169,6 +169,7 @@ fn safeguards_text(row: &[u8]) -> String {
             .as_ref()
             .map(|alarm| format!("alarm of {}, failed: {}", alarm.module[0], alarm.has_failed)),
         safeguards.tripwire.as_ref().map(|tripwire| format!("tripwire {}", tripwire.index)),
+        safeguards.is_sharing_new.then(|| "new sharing".to_owned()),
         (safeguards.next_step_ms() == Some(0)).then(|| "needs a step".to_owned()),
     ];
     format!("safeguards: {}", Vec::from_iter(parts.into_iter().flatten()).join("; "))

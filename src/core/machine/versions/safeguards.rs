@@ -136,6 +136,10 @@ pub struct Safeguards {
     pub(super) culprits: Vec<u64>,
     #[prost(message, optional, boxed, tag = "15")]
     pub indexes: Option<Box<IndexWork>>,
+    /// Whether the sharing of instances began under the present module. A rollback then ends the sharing,
+    /// which nobody has chosen for the former module. From cluster version 12 on.
+    #[prost(bool, tag = "16")]
+    pub(in crate::machine) is_sharing_new: bool,
 }
 
 impl Safeguards {

@@ -180,6 +180,7 @@ impl BatchRun<'_> {
         let (overlay, _) = self.host_rows();
         History::of_batch(overlay)?.record(change, version, overlay);
         (self.safeguards.guard, self.safeguards.alarm, self.safeguards.tripwire) = (None, None, None);
+        self.safeguards.is_sharing_new &= module == previous.0;
         if let Some(work) = &mut self.safeguards.indexes {
             work.forget_entries();
         }
@@ -260,13 +261,13 @@ impl BatchRun<'_> {
                 Rollback { with_state: true, .. } => Cause::StateRollback,
                 _ => Cause::Rollback,
             };
+            if self.safeguards.is_sharing_new {
+                self.switch_rule(InstanceRule::Shared, false)?;
+            }
             self.switch_with_build(rollback.build, |run| {
                 run.record_change(cause, &rollback.module, present).map(|()| done())
             })?;
             self.module = rollback.module();
-            if rollback.by_guard {
-                self.end_sharing()?;
-            }
         }
         if let Some((crashes, until_ms)) = fired {
             let (index, time_ms, module) = (self.index.0, self.time_ms, present.0.to_vec());

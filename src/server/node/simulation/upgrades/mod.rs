@@ -259,7 +259,7 @@ fn run(seed: u64, mistake: Option<Mistake>) -> Vec<(&'static str, u64)> {
 #[test]
 fn rollbacks_and_guards_keep_their_promises_whatever_happens() {
     /// The number of names in the counts.
-    const KINDS: usize = 14;
+    const KINDS: usize = 15;
     super::assert_frequent(seeds(30), KINDS, 5, run);
 }
 

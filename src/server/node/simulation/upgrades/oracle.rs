@@ -50,9 +50,11 @@ pub(super) struct Oracle {
     /// While the state is rolled back: the revision before.
     lost_revision: Option<Revision>,
     time_ms: u64,
-    /// No rollback changes the seed, and only that of a guard changes the rule.
+    /// No rollback changes it.
     seed: Option<Vec<u8>>,
     instance_rule: InstanceRule,
+    /// Whether the sharing began under the present module.
+    is_sharing_new: bool,
     pub tripwire: TripwireModel,
     pub counts: Counts,
 }
@@ -74,6 +76,7 @@ impl Oracle {
             time_ms: 0,
             seed: None,
             instance_rule: InstanceRule::default(),
+            is_sharing_new: false,
             tripwire: TripwireModel::default(),
             counts,
         }
@@ -227,7 +230,7 @@ impl Oracle {
         self.keep_longer(upgrade);
         if !is_same {
             self.present.earlier.push(self.present.module);
-            (self.present.module, self.guard) = (module, None);
+            (self.present.module, self.guard, self.is_sharing_new) = (module, None, false);
         }
         self.start_guard(upgrade);
         (self.last_upgrade, self.has_alarm) = (Some((upgrade.clone(), is_same)), false);
@@ -235,10 +238,14 @@ impl Oracle {
     }
 
     fn switch(&mut self, rule: InstanceRule, is_on: bool) {
+        let former = self.instance_rule;
         if is_on {
             self.instance_rule = rule;
         } else if self.instance_rule == rule {
             self.instance_rule = InstanceRule::default();
+        }
+        if self.instance_rule != former {
+            self.is_sharing_new = self.instance_rule == InstanceRule::Shared;
         }
     }
 
@@ -254,6 +261,7 @@ impl Oracle {
         let is_same = module == self.present.module;
         if !is_same {
             self.present.earlier.push(self.present.module);
+            self.is_sharing_new = false;
         }
         self.present.module = module;
         self.guard = None;
@@ -277,6 +285,10 @@ impl Oracle {
     fn roll_back(&mut self, rollback: &Rollback, answer: &[u8], first: &OutcomeAt) {
         assert!(self.tripwire.allows(rollback.tripwire), "a rollback is applied after an outdated check");
         self.tripwire.remove();
+        if self.is_sharing_new {
+            self.counts.add("rollback that ends the sharing");
+            self.switch(InstanceRule::Shared, false);
+        }
         let guard = self.guard.take();
         (self.last_upgrade, self.has_alarm) = (None, false);
         if rollback.with_state {
@@ -290,9 +302,6 @@ impl Oracle {
         assert!(!rollback.by_guard || matches!(guard, Some((_, 0))), "a guard fires too early");
         self.counts.add(if rollback.by_guard { "rollback by a guard" } else { "rollback" });
         self.present.module = self.present.earlier.pop().expect("an earlier module");
-        if rollback.by_guard {
-            self.switch(InstanceRule::Shared, false);
-        }
     }
 
     /// Carries out an input of the scripted guest.
