@@ -196,6 +196,16 @@ impl<'a, C: BackupEndpoint> Archiver<'a, C> {
         )))
     }
 
+    /// Explains a failure. A location that vanishes fails any step, whose error names only one object.
+    pub async fn cause_of(&self, failure: Error) -> Error {
+        // A repository that does not answer must not delay the report.
+        const TIMEOUT: Duration = Duration::from_secs(2);
+        match tokio::time::timeout(TIMEOUT, self.check_backup()).await {
+            Ok(Err(gone @ Error::NotFound(_))) => gone,
+            _ => failure,
+        }
+    }
+
     /// Archives the logs until the repository fails.
     pub async fn rounds(&mut self) -> Error {
         loop {

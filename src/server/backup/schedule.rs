@@ -238,12 +238,15 @@ impl<C: BackupEndpoint> ScheduleWorker<'_, C> {
             true => Some(Archiver::resume(&self.route, series).await?),
             false => None,
         };
-        tokio::select! {
-            failed = self.repeat(series, &mut archiver, scrubber) => return failed.map(drop),
-            () = self.stopped() => {}
-        }
-        if let Some(archiver) = &mut archiver {
-            self.finish(archiver, scrubber).await?;
+        let failure = tokio::select! {
+            failed = self.repeat(series, &mut archiver, scrubber) => failed.err(),
+            () = self.stopped() => None,
+        };
+        match (failure, &mut archiver) {
+            (Some(why), Some(archiver)) => return Err(archiver.cause_of(why).await),
+            (Some(why), None) => return Err(why),
+            (None, Some(archiver)) => self.finish(archiver, scrubber).await?,
+            (None, None) => {}
         }
         // The stop may have interrupted a backup.
         lock::release(&self.route.repository.objects, (lock::WRITE, self.route.holder)).await
