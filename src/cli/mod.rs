@@ -71,6 +71,7 @@ mod simulate;
 mod status;
 mod table;
 mod telemetry;
+mod temporary_directory;
 mod tls;
 mod typed;
 mod users;
@@ -249,6 +250,8 @@ enum Command {
     CompileModule(compile_module::CompileModule),
     #[command(hide = true)]
     CompleteNames(completions::CompleteNames),
+    #[command(hide = true)]
+    HoldDirectory(temporary_directory::HoldDirectory),
 }
 
 /// A failure that was already printed as data. The command exits with 1.
@@ -390,6 +393,7 @@ impl Command {
             Command::ImportEtcd(command) => command.run(global).await?,
             Command::Simulate(command) => command.run(global)?,
             Command::Man(command) => command.run()?,
+            Command::HoldDirectory(command) => command.run()?,
             Command::Serve(_) | Command::Completions(_) | Command::CompileModule(_) => {
                 unreachable!("these commands were handled before")
             }

@@ -3,11 +3,10 @@
 //! The trial is a real restore, so it has the same verdicts, limits and compiler. The node has no sockets,
 //! its outboxes are paused, and it holds one machine at a time.
 
-use anyhow::Context;
-
 use super::restore::new_node;
 use crate::backup::{OnProgress, RestorePlan};
 use crate::cli::lifecycle::NODE_NAME;
+use crate::cli::temporary_directory::TemporaryDirectory;
 use crate::error::Error;
 
 /// The result of the trial of one machine.
@@ -37,8 +36,8 @@ async fn start_each(
     starts: &mut Vec<Start>,
     progress: OnProgress<'_>,
 ) -> anyhow::Result<()> {
-    let directory = tempfile::tempdir().context("cannot create a directory")?;
-    let node = new_node(&directory.path().join("data"), NODE_NAME).await?;
+    let directory = TemporaryDirectory::create()?;
+    let node = new_node(&directory.path.join("data"), NODE_NAME).await?;
     let work = async {
         for &position in positions {
             match plan.restore_machines(&node, vec![position], progress).await {

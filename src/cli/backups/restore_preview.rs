@@ -10,6 +10,7 @@ use super::restore::new_node;
 use crate::backup::{OnProgress, RestorePlan};
 use crate::catalog::Destination;
 use crate::cli::lifecycle::NODE_NAME;
+use crate::cli::temporary_directory::TemporaryDirectory;
 use crate::client::Client;
 use crate::machine::outbox::Accounts;
 use crate::messages::backup::Manifest;
@@ -145,8 +146,8 @@ async fn replay(
     accounts: &mut [Accounts],
     progress: OnProgress<'_>,
 ) -> anyhow::Result<()> {
-    let directory = tempfile::tempdir().context("cannot create a directory")?;
-    let node = new_node(&directory.path().join("data"), NODE_NAME).await?;
+    let directory = TemporaryDirectory::create()?;
+    let node = new_node(&directory.path.join("data"), NODE_NAME).await?;
     let work = async {
         let restored = plan.restore_machines(&node, positions.clone(), progress).await?;
         for (machine, &at) in restored.iter().zip(&positions) {

@@ -6,17 +6,20 @@ use std::os::unix::fs::MetadataExt;
 use super::*;
 
 #[test]
-fn a_restore_that_was_killed_early_can_be_neither_served_nor_recovered() {
+fn a_restore_that_was_killed_early_leaves_no_copy_and_can_be_neither_served_nor_recovered() {
     let root = directory();
     let (location, library) = (path(root.path(), "backups"), shared_library(root.path(), "fatal_sync"));
     with_counter(root.path(), "a", &[]).run(["backup", &location]).ok();
-    let mut with_identity = 0;
+    let (temporary, mut with_identity) = (directory(), 0);
     for sync in 1.. {
         let place = directory();
         let (data, mut doomed) = (path(place.path(), "b"), program());
         doomed.args(["restore", &location, "--data-dir", &data, "--name", "b"]);
-        let killed = run_with(doomed.env("LD_PRELOAD", &library).env("FATAL_SYNC", sync.to_string()), b"");
+        doomed.env("TMPDIR", temporary.path()).env("LD_PRELOAD", &library);
+        let killed = run_with(doomed.env("FATAL_SYNC", sync.to_string()), b"");
         assert_eq!(killed.code, -1, "sync {sync}: {killed:?}");
+        // The first syncs are those of the temporary node that tries the resident machine.
+        WAIT.until("TMPDIR is empty", || temporary.path().read_dir().unwrap().next().is_none());
         if Path::new(&data).join("identity").exists() {
             assert!(Path::new(&data).join("unfinished").exists(), "sync {sync}");
             offline(&["recover", "--data-dir", &data, "--yes"]).failed(1, &["its restore did not finish"]);
