@@ -56,6 +56,7 @@ def load() -> dict[str, object]:
     gc.freeze()
     heap.close_holes()
     # Last, so that the interpreter's lists of free objects stay filled.
+    determinism.warm_up()
     if warm_up := getattr(exports.get("Behavior"), "statehouse_warm_up", None):
         warm_up()
     return exports

@@ -141,10 +141,17 @@ def _seed_any(self: random.Random, a: Any = None, version: int = 2) -> None:
 def _seed_shared(a: Any = None, version: int = 2) -> None:
     """Replaces `random.seed`. componentize-py calls it without a value in the first input of an instance."""
     global _seeded, used
-    _seeded, used = a is not None, True
-    vars(_generator)["gauss_next"] = None
+    _seeded = a is not None
+    _generator.gauss_next = None  # type: ignore[attr-defined]
     if _seeded:
+        used = True
         _seed(_generator, a, version)
+
+
+def warm_up() -> None:
+    """Makes componentize-py's call of `random.seed`, with which every pristine input begins, cheaper."""
+    for _ in range(2):
+        random.seed()
 
 
 def _seeding(method: Callable[..., Any]) -> Callable[..., Any]:
