@@ -165,15 +165,17 @@ impl PeerStream {
 
     /// Appends data that has arrived to `into`. 0 stands for the end of the connection.
     pub(super) fn try_read_buf(&self, into: &mut BytesMut) -> io::Result<usize> {
-        let Some(tls) = &self.tls else { return self.try_read_plain(into) };
+        let Some(tls) = &self.tls else { return read_socket(&self.tcp, into) };
         let session = &mut *tls.lock();
+        let mut read = 0;
         loop {
-            let read = session.read(into)?;
-            if read > 0 {
+            read += session.read(into)?;
+            // rustls takes 4 KiB at a time.
+            if read > 0 && session.received.is_empty() {
                 return Ok(read);
             }
             match session.receive(&self.tcp) {
-                Ok(0) => return Ok(0),
+                Ok(0) => return Ok(read),
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(error),
                 Err(error) => {
@@ -187,20 +189,20 @@ impl PeerStream {
             }
         }
     }
+}
 
-    /// A read that leaves room in `into` has emptied the socket (epoll(7), "Questions and answers"). Clearing
-    /// its readiness then saves the read that would find nothing.
-    fn try_read_plain(&self, into: &mut BytesMut) -> io::Result<usize> {
-        let mut emptied = None;
-        let read = self.tcp.try_io(Interest::READABLE, || match self.tcp.try_read_buf(into)? {
-            bytes @ 1.. if into.len() < into.capacity() => {
-                emptied = Some(bytes);
-                Err(io::ErrorKind::WouldBlock.into())
-            }
-            bytes => Ok(bytes),
-        });
-        emptied.map_or(read, Ok)
-    }
+/// A read that leaves room in `into` has emptied the socket (epoll(7), "Questions and answers"). Clearing its
+/// readiness then saves the read that would find nothing.
+fn read_socket(tcp: &TcpStream, into: &mut BytesMut) -> io::Result<usize> {
+    let mut emptied = None;
+    let read = tcp.try_io(Interest::READABLE, || match tcp.try_read_buf(into)? {
+        bytes @ 1.. if into.len() < into.capacity() => {
+            emptied = Some(bytes);
+            Err(io::ErrorKind::WouldBlock.into())
+        }
+        bytes => Ok(bytes),
+    });
+    emptied.map_or(read, Ok)
 }
 
 impl Session {
@@ -217,7 +219,7 @@ impl Session {
         self.revocation.as_mut().map_or(Ok(()), RevocationCheck::run)?;
         if self.received.is_empty() {
             self.received.reserve(READ_BYTES);
-            if tcp.try_read_buf(&mut self.received)? == 0 {
+            if read_socket(tcp, &mut self.received)? == 0 {
                 return Ok(0);
             }
         }
