@@ -1,5 +1,6 @@
 """The lines between a program and its tables, through a program that follows a script."""
 
+import base64
 import json
 import re
 import shutil
@@ -115,6 +116,19 @@ class Protocol(unittest.TestCase):
             (COUNT, "4"),
         )
         play(self.component, bids() + script)
+
+    def test_a_cursor_hides_its_row_and_opens_only_in_its_own_list(self):
+        find = "{'find':{'table':'bids','by':['lot','amount'],'limit':1,%s}}"
+        first = play(self.component, bids() + call("look", find % "'prefix':['chair']"))
+        cursor = re.findall(r"'next':'([\w-]+)'", first)[0]
+        self.assertNotIn(b"chair", base64.urlsafe_b64decode(cursor + "=="))
+        wrong = [
+            f"'prefix':['table'],'cursor':'{cursor}'",
+            f"'prefix':['chair'],'reverse':true,'cursor':'{cursor}'",
+            f"'prefix':['chair'],'cursor':'{cursor[:-4]}'",
+            "'prefix':['chair'],'cursor':'null'",
+        ]
+        play(self.component, bids() + "".join("!2 " + call("look", find % each) for each in wrong))
 
     def test_the_last_replies_may_stay_unread_and_the_input_ends_after_the_last_line(self):
         script = call("run", f">{INSERT}", f">{INSERT}")

@@ -22,6 +22,7 @@ fn scripted(body: &str, earlier: usize) -> Option<String> {
         "torn" => response(200, "", "0123456789").replace("56789", ""),
         "wide" => response(200, &format!("wide: {}\r\n", "x".repeat(20_000)), ""),
         "quote" => response(201, "Seen: swordfish\r\nseen: b\r\nset-cookie: session=1\r\n", "swordfish"),
+        "refuse" => response(401, "", "swordfish and marlin-2 are unknown"),
         word => response(word.parse().unwrap_or(200), "", word),
     })
 }

@@ -195,6 +195,15 @@ fn only_declared_secrets_are_masked_and_never_in_silence() {
 }
 
 #[test]
+fn an_error_that_quotes_a_literal_header_or_parameter_is_masked() {
+    let (node, service) = start(&[]);
+    allow(&node, "api", &format!("{}/?token=marlin-2", service.url), &["--header=X-Api-Key: swordfish"]);
+    apply(&node, "a", "api POST =refuse");
+    let reply = wait_rows(&node, "a", 1).remove(0);
+    assert!(reply.contains(" 401 ") && !reply.contains("swordfish") && !reply.contains("marlin"), "{reply}");
+}
+
+#[test]
 fn a_destination_can_allow_slashes_and_ranges() {
     let (node, service) = start(&["--allow=GET /projects/*", "--encoded-slashes", "--allow-header=Range"]);
     let cases =

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use statehouse::client::Client;
 use statehouse::machine::outcome::Outcome;
 
-use crate::harness::process::{Node, assert_has, directory, program, run_with, write_file};
+use crate::harness::process::{Node, assert_has, component, directory, program, run_with, write_file};
 use crate::harness::wait::SOON;
 use crate::text::{guest_text, stored};
 use crate::users::{add, enable, join, run_as};
@@ -135,6 +135,13 @@ fn clusters_draw_different_numbers_and_replicas_the_same() {
         assert_eq!(run_as(&second, &ann, &["query", "shared", ""]).ok(), thrown.ok());
     }
     run_as(&first, &root, &["machine", "verify", "shared"]).ok();
+}
+
+#[test]
+fn queries_of_one_state_draw_different_numbers() {
+    let node = Node::temporary(&[]).with_machine("m", &component("rooms"));
+    let [first, second] = [(); 2].map(|()| node.run(["call", "m", "dice"]));
+    assert_ne!(first.ok(), second.ok());
 }
 
 #[test]

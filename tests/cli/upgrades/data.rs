@@ -113,6 +113,15 @@ fn a_guard_or_rollback_returns_only_to_code_that_reads_the_rows() {
 }
 
 #[test]
+fn a_guard_does_not_return_to_code_that_lacks_a_field_of_the_rows() {
+    let node = start();
+    upgrade(&node, &variant(&node, "former", "{'name':'code','type':{'option':'string'}},", ""), "").ok();
+    upgrade(&node, &component("plain-lots"), "--guard 1h --guard-crashes 1").ok();
+    run(&node, "call m fill 3").ok();
+    assert!(!fire_guard(&node));
+}
+
+#[test]
 fn the_library_builds_indexes_after_an_upgrade_that_does_not_wait() {
     let (node, plain, indexed) = (start(), component("plain-lots"), component("lots"));
     for line in ["call m fill 600", "outbox pause m", "call m close-after c600 0"] {
