@@ -14,6 +14,7 @@ use super::restore_preview::preview;
 use crate::backup::{self, Repository, RestoreOptions, RestorePlan, RestorePoint, Restored};
 use crate::catalog;
 use crate::cli::input::confirmation::confirm;
+use crate::cli::users::lost_grants::RolesBefore;
 use crate::cli::{Global, Usage, lifecycle, message_effects, output, serve};
 use crate::messages::MessageEffects;
 use crate::node::Node;
@@ -135,7 +136,10 @@ impl Restore {
         }
         self.announce(&effects).await?;
         if let Some((client, _)) = &running {
-            let restored = plan.restore(client, &progress(global)).await?;
+            let roles = RolesBefore::read(client).await;
+            let mut restored = plan.restore(client, &progress(global)).await?;
+            let names = Vec::from_iter(restored.machines.iter().map(|machine| machine.name.as_str()));
+            restored.warnings.extend(roles.lost_grants(client, &names).await);
             print(global, repository, &restored, &effects)?;
         } else if let Some(data_dir) = &self.data_dir {
             let name = self.name.as_deref().unwrap_or(lifecycle::NODE_NAME);

@@ -12,7 +12,7 @@ use super::index_build::with_progress;
 use super::replay::counted;
 use crate::access::PartKind;
 use crate::cli::input::confirmation::confirm;
-use crate::cli::users::role::described;
+use crate::cli::users::lost_grants::RolesBefore;
 use crate::cli::{Global, output};
 use crate::client::Client;
 use crate::error::Error;
@@ -244,8 +244,7 @@ impl RollbackOptions {
         let (name, with_state) = (&self.name, self.state);
         let repeat = self.command_line(last_index);
         let step = "rolling the machine back, once its replicas have compiled the module";
-        // Only an administrator can list the roles.
-        let roles = client.roles().await.unwrap_or_default();
+        let roles = RolesBefore::read(client).await;
         let request = v1::RollbackMachineRequest { name: name.clone(), with_state, last_index };
         let (module, rollback) = (
             preview.map_or("", |preview| &preview.module),
@@ -286,9 +285,7 @@ impl RollbackOptions {
                 time(kept.until_ms)
             ));
         }
-        if let Ok(remaining) = client.roles().await {
-            report.add_revoked(name, &roles, &remaining);
-        }
+        report.lines.extend(roles.lost_grants(client, &[name]).await);
         drop(progress);
         site_notice(client, name).await.into_iter().for_each(output::notice);
         global.print(report.json, report.lines.join("\n"))
@@ -335,19 +332,6 @@ impl RollbackReport {
             Err(why) => {
                 self.json["effects_unknown"] = json!(why.to_string());
                 self.lines.push(format!("its effects on timers, messages and webhooks are unknown: {why}"));
-            }
-        }
-    }
-
-    fn add_revoked(&mut self, machine: &str, before: &[v1::Role], after: &[v1::Role]) {
-        for role in before {
-            let remaining = after.iter().find(|it| it.name == role.name).map_or(&[][..], |it| &it.grants);
-            for grant in role.grants.iter().filter(|it| it.machine == machine && !remaining.contains(it)) {
-                self.lines.push(format!(
-                    "the role {:?} has lost `{}`, which it had gained since the upgrade",
-                    role.name,
-                    described(grant).join(" ").trim_end()
-                ));
             }
         }
     }

@@ -16,6 +16,7 @@ use crate::catalog::MachineRecord;
 use crate::cli::input::export_lines::{ExportLines, HEADER_FIELD, trailer};
 use crate::cli::input::json_lines::JsonLines;
 use crate::cli::input::object::Found;
+use crate::cli::users::lost_grants::RolesBefore;
 use crate::cli::{Usage, output};
 use crate::client::Client;
 use crate::id::{ClusterVersion, Digest, Index, Revision};
@@ -138,6 +139,7 @@ pub async fn import(
         state: Some(state),
     };
     let request = RestoreMachine { machine: Some(machine), keep_history: true };
+    let roles = RolesBefore::read(client).await;
     let mut cursor = client.import(ImportStep::Machine(request)).await?.cursor.unwrap_or_default();
     loop {
         let mut data = Vec::new();
@@ -149,6 +151,7 @@ pub async fn import(
                      start them with `statehouse outbox resume {name}`"
                 ));
             }
+            roles.lost_grants(client, &[name]).await.into_iter().for_each(output::notice);
             return Ok(());
         }
         client.import(ImportStep::Write(Piece { cursor: Some(cursor), data: data.into() })).await?;

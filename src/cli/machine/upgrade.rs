@@ -12,6 +12,7 @@ use super::rollback;
 use super::{machine_json, resolve};
 use crate::cli::application::MachineSpec;
 use crate::cli::input::duration;
+use crate::cli::users::lost_grants::RolesBefore;
 use crate::cli::{Global, output, payload, table, typed};
 use crate::client::Client;
 use crate::error::Error;
@@ -181,7 +182,10 @@ impl UpgradeCommand {
                 false => client.send_upgrade(request, accept_data_loss).await,
             }
         };
-        with_progress(client, (&self.name, module), STEP, upgrade).await
+        let roles = RolesBefore::read(client).await;
+        let upgraded = with_progress(client, (&self.name, module), STEP, upgrade).await;
+        roles.lost_grants(client, &[&self.name]).await.into_iter().for_each(output::notice);
+        upgraded
     }
 
     fn request(&self, module: String, argument: Bytes) -> v1::UpgradeMachineRequest {

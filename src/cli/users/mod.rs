@@ -6,6 +6,7 @@ pub(super) mod auth;
 mod end_users;
 pub(super) mod issuer;
 pub(super) mod limits;
+pub(super) mod lost_grants;
 pub(super) mod role;
 mod top;
 pub(super) mod user;

@@ -1,5 +1,7 @@
 //! Restores hooks, schedules, sites, reserved functions and the journals of grants.
 
+use std::collections::HashSet;
+
 use super::plan::RestorePlan;
 use super::{BackupEndpoint, ImportStep};
 use crate::access::v1::ReservedFunctions;
@@ -31,22 +33,24 @@ impl RestorePlan<'_> {
         Ok(())
     }
 
-    /// Restores the machines' journals of grants under their new names, and returns them.
+    /// Restores the machines' journals of grants under their new names, and returns them. A journal that is
+    /// `present` stays, because it describes the cluster's own grants.
     pub(super) async fn restore_grant_journals(
         &self,
         cluster: &impl BackupEndpoint,
+        present: &Manifest,
     ) -> Result<Vec<GrantJournal>, Error> {
+        let kept: HashSet<String> = grant_journals(present).map(|journal| journal.machine).collect();
         let mut journals = Vec::new();
-        for record in self.backup.rules.iter().flat_map(|rules| &rules.roles) {
-            let Some(JournalChange::Restore(mut journal)) = JournalChange::of_command(record) else {
-                continue;
-            };
+        for mut journal in grant_journals(&self.backup) {
             match &self.options.machine {
                 Some((old, new)) if journal.machine == *old => journal.rename(new),
                 Some(_) => continue,
                 None => {}
             }
-            journals.push(journal);
+            if !kept.contains(&journal.machine) {
+                journals.push(journal);
+            }
         }
 
         for step in journals.chunks(STEP_ACTIONS_MAX) {
@@ -98,4 +102,12 @@ fn actions_of(manifest: &Manifest) -> Vec<BindingAction> {
 async fn import(cluster: &impl BackupEndpoint, actions: &[BindingAction]) -> Result<(), Error> {
     let roles = actions.iter().cloned().map(BindingAction::command).collect();
     cluster.import(ImportStep::Rules(SavedRules { roles, ..SavedRules::default() })).await.map(drop)
+}
+
+fn grant_journals(manifest: &Manifest) -> impl Iterator<Item = GrantJournal> {
+    let records = manifest.rules.iter().flat_map(|rules| &rules.roles);
+    records.filter_map(|record| match JournalChange::of_command(record)? {
+        JournalChange::Restore(journal) => Some(journal),
+        JournalChange::Revoke(_) => None,
+    })
 }

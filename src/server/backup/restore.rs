@@ -178,7 +178,7 @@ impl RestorePlan<'_> {
             destinations: 0,
             warnings: self.warnings.clone(),
         };
-        let journals = self.restore_grant_journals(cluster).await?;
+        let journals = self.restore_grant_journals(cluster, &present).await?;
         if self.options.machine.is_some() {
             let wanted = std::mem::take(&mut *restorer.rollback_modules.lock().await);
             for module in &backup.modules {

@@ -44,6 +44,9 @@ pub(super) fn create(
         true => modules::unmark_all(store)?,
         false => modules::unmark(store, &record.module)?,
     }
+    if !record.restoring && store.version()? >= ClusterVersion::SAFE_DEFAULTS {
+        new_grants::forget_machine(store, &record.name)?;
+    }
     record.group = store.next_id(keys::LAST_GROUP)?;
     record.created_ms = context.time;
     record.ready = false;

@@ -1,9 +1,10 @@
 //! The grants that a machine has gained since each change of its module. Part of the format of the log and
 //! the state.
 //!
-//! A grant is safe only with the checks of the code for which it was made. So a rollback first revokes the
-//! grants that are younger than the upgrade which it undoes. Each machine that was upgraded has a journal for
-//! that, which backups keep beside the roles.
+//! A grant is safe only with the checks of the code for which it was made. So a return to an earlier module,
+//! by a rollback, an upgrade or a restore, first revokes the grants that are younger than the upgrade which
+//! it undoes. Each machine that was upgraded has a journal for that, which backups keep beside the roles.
+//! Like the grants, the journal outlives its machine.
 
 use std::ops::ControlFlow;
 
@@ -92,9 +93,18 @@ impl JournalChange {
 impl GrantJournal {
     /// Reads the journals of all machines.
     pub fn all(view: &dyn View) -> Result<Vec<GrantJournal>, Fault> {
+        GrantJournal::scan(view, &[keys::GRANT_JOURNALS], &[keys::GRANT_JOURNALS + 1])
+    }
+
+    /// Reads the journal of one machine, if it has one.
+    pub fn of(view: &dyn View, machine: &str) -> Result<Option<GrantJournal>, Fault> {
+        let (start, end) = journal_span(machine);
+        Ok(GrantJournal::scan(view, &start, &end)?.pop())
+    }
+
+    fn scan(view: &dyn View, start: &[u8], end: &[u8]) -> Result<Vec<GrantJournal>, Fault> {
         let mut journals: Vec<GrantJournal> = Vec::new();
-        let span = Span { start: &[keys::GRANT_JOURNALS], end: Some(&[keys::GRANT_JOURNALS + 1]) };
-        view.try_scan(Table::Store, span, |key, value| {
+        view.try_scan(Table::Store, Span { start, end: Some(end) }, |key, value| {
             let row = GrantJournal::decode(value).map_err(|_| super::cache::damaged(key))?;
             match journals.last_mut() {
                 Some(journal) if journal.machine == row.machine => journal.events.extend(row.events),
@@ -103,6 +113,11 @@ impl GrantJournal {
             Ok(ControlFlow::Continue(()))
         })?;
         Ok(journals)
+    }
+
+    /// Whether the machine has switched to this module.
+    pub fn has_module(&self, module: &[u8]) -> bool {
+        self.events.iter().any(|event| event.module == module)
     }
 
     /// Gives the journal to a copy of its machine. The grants stay those of the original.
@@ -124,7 +139,7 @@ impl GrantJournal {
 
 impl RevokeNewGrants {
     fn apply(self, store: &mut Store) -> Result<Bytes, ChangeError> {
-        let machine = store.machine_of(self.group)?.filter(|machine| machine.module != self.module);
+        let machine = store.machine_of(self.group)?.filter(|it| it.restoring || it.module != self.module);
         let Some(machine) = machine else { return Ok(Bytes::new()) };
 
         // A module that the journal lacks ran before all of its events.
@@ -141,6 +156,9 @@ impl RevokeNewGrants {
             }
         }
 
+        if machine.restoring {
+            note_switch(store, &machine.name, &self.module)?;
+        }
         if !roles.is_empty() {
             // Open streams and waiting commands check their rights at each new revision.
             let mut settings: Settings = store.record(keys::ACCESS)?.unwrap_or_default();
@@ -220,6 +238,17 @@ pub(super) fn noting_opened_roles(
         }
     }
     Ok(answer)
+}
+
+/// Deletes the journal of a deleted machine, unless a restore could have grants to revoke.
+pub(super) fn note_deletion(store: &mut Store, machine: &str) -> Result<(), ChangeError> {
+    for gained in events(store, machine)?.into_iter().filter_map(|event| event.gained) {
+        let role = store.record::<RoleRecord>(&row(keys::ROLES, &gained.name))?;
+        if role.is_some_and(|role| gained.grants.iter().any(|grant| role.grants.contains(grant))) {
+            return Ok(());
+        }
+    }
+    forget_machine(store, machine)
 }
 
 /// Deletes the journal of a machine.

@@ -58,7 +58,7 @@ impl Store<'_> {
     pub(super) fn delete_machine(&mut self, record: &MachineRecord) -> Result<(), ChangeError> {
         self.count_replicas(Some(record), None)?;
         super::bindings::forget_machine(self, record)?;
-        super::new_grants::forget_machine(self, &record.name)?;
+        super::new_grants::note_deletion(self, &record.name)?;
         self.change_placement(record.group, |placement| *placement = MachinePlacement::default())?;
         self.call_state.delete(keys::key(keys::NAMES, &record.group.to_be_bytes()))?;
         Ok(self.call_state.delete(keys::key(keys::MACHINES, record.name.as_bytes()))?)

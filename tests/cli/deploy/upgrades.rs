@@ -3,6 +3,7 @@
 use super::{Checkout, Node, Variant, assert_stopped, changes, run};
 use crate::harness::process::{assert_has, component};
 use crate::harness::wait::SOON;
+use crate::operations::archive::{moment, wait_covered};
 use crate::operations::standby::{start_standby, wait_current};
 
 #[test]
@@ -144,6 +145,51 @@ fn a_rollback_revokes_the_same_grants_after_a_restore_and_a_promotion() {
     let restored = Node::temporary(&[]);
     restored.run(["restore", &copy]).ok();
     assert_eq!(roll_back(&restored), before);
+}
+
+#[test]
+fn an_upgrade_and_a_restore_to_an_earlier_module_revoke_the_later_grants() {
+    let checkout = Checkout::new();
+    let archive = checkout.path("archive").display().to_string();
+    let node = Node::temporary(&["--backup", &archive, "--archive-log", "--archive-every", "200ms"]);
+    let may_deposit = || run(&node, "role list").ok().contains("deposit");
+    let history = || run(&node, "machine history shop --json").json()["history"].take();
+    let module = || history().as_array().unwrap().last().unwrap()["module"].as_str().unwrap().to_owned();
+    let restore = |location: &str| {
+        run(&node, "machine delete shop --yes").ok();
+        node.run(["restore", location, "--machine", "shop"])
+    };
+    let [first, second] = ["first", "second"].map(|name| checkout.path(name).display().to_string());
+    let lost = ["has lost `call shop deposit`"];
+    checkout.deploy(&node, "").ok();
+    let earlier = module();
+    node.run(["backup", &first]).ok();
+    node.run(["backup", &archive]).ok();
+    checkout.save("shop/machine.bin", Variant::Good);
+    checkout.deploy(&node, "").ok();
+    let later = module();
+    node.run(["backup", &second]).ok();
+    checkout.edit("\"email\"]", "\"email\", \"deposit\"]");
+    checkout.deploy(&node, "").ok();
+
+    // Both backups end in the later module, and one predates the grant.
+    wait_covered(&archive, &moment());
+    for location in [&archive, &second] {
+        restore(location).ok();
+        assert_eq!((&module(), may_deposit()), (&later, true), "{location}");
+    }
+    assert_has(&run(&node, &format!("machine upgrade shop --force --module {earlier}")).stderr, &lost);
+    assert!(module() == earlier && !may_deposit());
+
+    // A grant for the earlier module stays on the way forward.
+    run(&node, "role add clerk").ok();
+    run(&node, "role grant clerk call --machine shop --function close").ok();
+    run(&node, &format!("machine upgrade shop --module {later}")).ok();
+    assert_has(run(&node, "role list").ok(), &["close"]);
+    checkout.deploy(&node, "").ok();
+    assert!(may_deposit());
+    assert_has(&restore(&first).stderr, &lost);
+    assert!(module() == earlier && !may_deposit());
 }
 
 #[test]

@@ -25,13 +25,13 @@ fn wait_stepped(node: &Node) {
     });
 }
 
-pub(super) fn moment() -> String {
+pub(crate) fn moment() -> String {
     shifted_moment(0)
 }
 
 /// Waits until the archive covers a time from `moment` on, with the machines that the cluster has by then.
 #[track_caller]
-pub(super) fn wait_covered(location: &str, moment: &str) {
+pub(crate) fn wait_covered(location: &str, moment: &str) {
     WAIT.until("the archive covers the moment", || {
         let periods = if Path::new(location).exists() { listed(location) } else { return false };
         let mut periods = periods["restorable"].as_array().unwrap().iter();

@@ -3,7 +3,7 @@
 
 mod addresses;
 mod aging;
-mod archive;
+pub(crate) mod archive;
 mod backups;
 mod buckets;
 mod capacity;

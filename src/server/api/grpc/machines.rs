@@ -49,7 +49,9 @@ impl GrpcServices {
             node.check_upgrade(&name, module).await.map_err(refused)?;
         }
         let hides_rows = caller.check(&self.0.node, Right::Query, &name).is_err();
-        let options = UpgradeOptions { keep_ms, guard_ms, guard_crashes, hides_rows, ..options };
+        let revokes_later_grants = options.expected_module.is_none();
+        let options =
+            UpgradeOptions { keep_ms, guard_ms, guard_crashes, hides_rows, revokes_later_grants, ..options };
         let upgraded = node.upgrade_with(&name, module, argument, options).await.map_err(refused)?;
         let versions = node.describe_versions(&name, upgraded.index).await;
         let machine = Some(v1::Machine { versions, ..upgraded.machine.into() });

@@ -24,7 +24,7 @@ use crate::access::{
 use crate::backup::rows::END_OF_ROWS;
 use crate::backup::{ImportStep, ResidentOptions, SeenIds};
 use crate::catalog::{
-    BanChange, Change, Destination, IssuerChange, JournalChange, MachineRecord, ReplicaRecord,
+    BanChange, Change, Destination, GrantJournal, IssuerChange, JournalChange, MachineRecord, ReplicaRecord,
 };
 use crate::entry::{Entry, EntryKind, GroupLog, HardState, LogWrite, Membership};
 use crate::error::Error;
@@ -202,6 +202,7 @@ impl Backups {
             membership: Membership::default(),
             engine: String::new(),
         };
+        let restoring = record.clone();
         let install = move || {
             backups.receive_state(&header, &saved.state.unwrap_or_default(), &mut data)?;
             let mut log = receive_log(applied_state.index, &mut data)?;
@@ -217,14 +218,33 @@ impl Backups {
             Ok::<_, Error>(log)
         };
         let restored = async {
-            self.open_restored(&requester, group, applied_state, background::run("restore", install).await??)
-                .await
+            let log = background::run("restore", install).await??;
+            self.revoke_later_grants(&restoring, module, &log).await?;
+            self.open_restored(&requester, group, applied_state, log).await
         };
         let restored = restored.await;
         if restored.is_err() {
             self.discard_restore(&requester, group).await;
         }
         restored
+    }
+
+    /// Revokes the grants that a deleted machine of this name gained with later modules than the restored one.
+    async fn revoke_later_grants(
+        &self,
+        record: &MachineRecord,
+        saved_module: Digest,
+        log: &GroupLog,
+    ) -> Result<(), Error> {
+        // A standby's roles are those of its source.
+        if self.context.following.is_standby() {
+            return Ok(());
+        }
+        let journal = GrantJournal::of(&*self.catalog.replica.read_state().view, &record.name)?;
+        let Some(journal) = journal else { return Ok(()) };
+        // The journal lacks the modules of refused upgrades, and a corrected one.
+        let module = next_modules(log).rfind(|module| journal.has_module(&module.0));
+        self.users.revoke_new_grants(record, module.unwrap_or(saved_module)).await
     }
 
     /// Completes the log of a restored machine, and writes it. Blocks.
@@ -289,8 +309,7 @@ impl Backups {
         module: Option<Digest>,
         log: &GroupLog,
     ) -> Result<bool, Error> {
-        let upgrades = log.entries.iter().filter_map(|entry| Batch::read(batch_of(entry)).ok()?.upgrade());
-        for module in module.into_iter().chain(upgrades) {
+        for module in module.into_iter().chain(next_modules(log)) {
             // The module of an upgrade that failed may be gone.
             if self.module_cache.has(module) && self.imports_messages(module)? {
                 return Ok(true);
@@ -498,6 +517,11 @@ impl Backups {
         }
         Ok(())
     }
+}
+
+/// The modules that the upgrades and rollbacks of a log name, in its order.
+fn next_modules(log: &GroupLog) -> impl DoubleEndedIterator<Item = Digest> {
+    log.entries.iter().filter_map(|entry| Batch::read(batch_of(entry)).ok()?.upgrade())
 }
 
 /// Turns an empty log into that of a standby's machine, which must get no entry of its own.

@@ -39,6 +39,8 @@ pub(crate) struct UpgradeOptions {
     pub is_immediate: bool,
     /// Whether a refusal must show no key or value.
     pub hides_rows: bool,
+    /// Whether a return to an earlier module revokes the later grants. A deployment states its grants itself.
+    pub revokes_later_grants: bool,
 }
 
 impl UpgradeOptions {

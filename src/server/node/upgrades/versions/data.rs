@@ -145,6 +145,9 @@ impl Versions {
                 true => 0,
                 false => self.build_indexes(&check, options.accepts_data_loss, !options.hides_rows).await?,
             };
+            if options.revokes_later_grants && self.is_earlier(&found, module).await? {
+                self.revoke_new_grants(&found, module).await?;
+            }
             let proposed = self.machines.propose_upgrade(
                 requester,
                 &found,
@@ -160,6 +163,13 @@ impl Versions {
             true => Err(check.outdated()),
             false => Err(check.refusal("other changes of its module came in between: try again")),
         }
+    }
+
+    /// Whether the machine first ran this module before it first ran its present one.
+    async fn is_earlier(&self, machine: &Machine, module: Digest) -> Result<bool, Error> {
+        let query = VersionsQuery { with_history: true, ..VersionsQuery::default() };
+        let (seen, module) = (self.read_even_halted(machine, query).await?, module.to_string());
+        Ok(seen.history.iter().take_while(|it| it.module != seen.status.module).any(|it| it.module == module))
     }
 
     /// Describes a change without making it. The data of the module that runs is checked against that module.
