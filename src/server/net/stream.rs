@@ -145,7 +145,7 @@ impl PeerStream {
 
     /// Waits until data has arrived.
     pub(super) async fn readable(&self) -> io::Result<()> {
-        if self.tls.as_ref().is_some_and(|tls| !tls.lock().received.is_empty()) {
+        if self.tls.as_ref().is_some_and(|tls| tls.lock().has_unread()) {
             return Ok(());
         }
         self.tcp.readable().await
@@ -206,6 +206,11 @@ fn read_socket(tcp: &TcpStream, into: &mut BytesMut) -> io::Result<usize> {
 }
 
 impl Session {
+    /// Whether data has left the socket and waits here, such as the data that followed the handshake.
+    fn has_unread(&mut self) -> bool {
+        !self.received.is_empty() || self.connection.reader().fill_buf().is_ok_and(|data| !data.is_empty())
+    }
+
     /// Passes encrypted bytes to the socket, until it has all of them.
     fn flush(&mut self, tcp: &TcpStream) -> io::Result<()> {
         while self.connection.wants_write() {

@@ -3,8 +3,11 @@
 use std::path::PathBuf;
 
 use super::*;
-use crate::tls::TlsFiles;
+use crate::net::TlsEnds;
+use crate::net::socket::Socket;
+use crate::net::stream::PeerStream;
 use crate::tls::testing::Authority;
+use crate::tls::{TlsClient, TlsFiles, TlsServer};
 
 /// A node with a certificate from `authority` for the loopback address.
 fn secured(node: NodeId, authority: &Authority) -> NetConfig {
@@ -16,6 +19,29 @@ fn certified(node: NodeId, (certificate, key): (PathBuf, PathBuf), trusted: &Aut
     let authorities = vec![trusted.file.clone()];
     let tls = TlsFiles { certificate: Some(certificate), key: Some(key), authorities };
     NetConfig { tls: Some(tls), ..config(node) }
+}
+
+#[tokio::test]
+async fn data_that_arrives_with_the_end_of_the_handshake_is_read() {
+    let directory = tempfile::tempdir().unwrap();
+    let files = secured(ONE, &Authority::new(directory.path(), "nodes")).tls.unwrap();
+    let ends = TlsEnds {
+        client: TlsClient::for_peers(files.clone(), Vec::new()).unwrap(),
+        server: TlsServer::for_peers(files, Vec::new()).unwrap(),
+        is_optional: false,
+    };
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    // On one thread, the accepting end reads only after both writes.
+    let connect = async {
+        let stream = PeerStream::connect(&address, Some(&ends)).await.unwrap();
+        stream.try_write(b"hello").unwrap();
+        stream
+    };
+    let accept = async { PeerStream::accept(listener.accept().await.unwrap().0, Some(&ends)).await.unwrap() };
+    let (_connected, accepted) = tokio::join!(connect, accept);
+    let read = tokio::time::timeout(Duration::from_secs(10), Socket::new(accepted, 0).raw(5)).await;
+    assert_eq!(read.unwrap().unwrap(), b"hello");
 }
 
 #[test]
