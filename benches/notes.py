@@ -51,12 +51,12 @@ class Bench(Servers):
         _, ready = self.start("node", script, data, "keys.json")
         return f"127.0.0.1:{ready['port']}"
 
-    def cluster(self, component: Path, size: int, *options: str) -> str:
+    def cluster(self, program: Path, component: Path, size: int) -> str:
         """Returns the HTTP address of the machine's leader."""
 
         def node(name: str, *role: str) -> Node:
             data = f"data{next(self.numbers)}"
-            return self.node(self.program, "--name", name, "--data-dir", data, *role, *options)
+            return self.node(program, "--name", name, "--data-dir", data, *role)
 
         first = node("n0", "--bootstrap")
         for number in range(1, size):
@@ -115,16 +115,17 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, nargs="+", default=[1, 3])
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=4)
-    parser.add_argument("--fresh", action="store_true", help="also measure a node that does not rewind")
+    parser.add_argument("--baseline", type=Path, help="another statehouse, to measure on one node")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder, Bench(options.program.resolve(), Path(folder)) as bench:
         servers = {PEER: bench.peer()}
         for name in options.machines:
             component = bench.component(name) if name in LANGUAGES else Path(name).resolve()
-            servers |= {f"{name} on {size}": bench.cluster(component, size) for size in options.nodes}
-            if options.fresh:
-                Path(folder, "fresh.toml").write_text("[guests]\nrewind = 0\n")
-                servers[f"{name} without rewinding"] = bench.cluster(component, 1, "--config", "fresh.toml")
+            servers |= {
+                f"{name} on {size}": bench.cluster(bench.program, component, size) for size in options.nodes
+            }
+            if options.baseline:
+                servers[f"{name} on the baseline"] = bench.cluster(options.baseline.resolve(), component, 1)
         for address in servers.values():
             bench.fill(address)
         for load in LOADS:

@@ -5,14 +5,16 @@
 
 The command inserts a note into a table with an index. The programs are the templates of `module new`, and
 one in C. They need the tools that `make test-compilers` installs, and the variables that
-tests/programs/run sets.
+tests/programs/run sets. With STATEHOUSE_BASELINE, that program also builds and runs the one in C.
 """
 
 import asyncio
+import os
 import statistics
 import subprocess
 import sys
 import tempfile
+from contextlib import ExitStack
 from pathlib import Path
 
 from rooms import processor_ms
@@ -66,14 +68,22 @@ async def load(address: str, machine: str, commands: int) -> None:
 
 
 def main(folder: Path, program: str, commands: str = "9600", rounds: str = "5") -> None:
-    components = {name: build(program, folder, name) for name in ["js", *PROGRAMS]}
-    costs: dict[str, list[float]] = {name: [] for name in components}
-    with single_node(program) as node:
-        create = node.command("machine", "create")
-        for name, component in components.items():
-            subprocess.check_output([*create, name, "--module", str(component)], stderr=subprocess.STDOUT)
-            asyncio.run(load(node.http, name, 10 * CONNECTIONS))
-        for name in list(components) * int(rounds):
+    programs = {name: (program, name) for name in ["js", *PROGRAMS]}
+    if baseline := os.environ.get("STATEHOUSE_BASELINE"):
+        programs["baseline"] = (str(Path(baseline).resolve()), "c")
+    costs: dict[str, list[float]] = {name: [] for name in programs}
+    with ExitStack() as stack:
+        hosts = {host for host, _ in programs.values()}
+        nodes = {host: stack.enter_context(single_node(host)) for host in hosts}
+        for name, (host, language) in programs.items():
+            (folder / name).mkdir()
+            create = nodes[host].command(
+                "machine", "create", name, "--module", build(host, folder / name, language)
+            )
+            subprocess.check_output(create, stderr=subprocess.STDOUT)
+            asyncio.run(load(nodes[host].http, name, 10 * CONNECTIONS))
+        for name in list(programs) * int(rounds):
+            node = nodes[programs[name][0]]
             begun_ms = processor_ms(node.pid)
             asyncio.run(load(node.http, name, int(commands)))
             costs[name].append(1000 * (processor_ms(node.pid) - begun_ms) / int(commands))
