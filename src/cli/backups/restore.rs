@@ -137,10 +137,10 @@ impl Restore {
         self.announce(&effects).await?;
         if let Some((client, _)) = &running {
             let roles = RolesBefore::read(client).await;
-            let mut restored = plan.restore(client, &progress(global)).await?;
-            let names = Vec::from_iter(restored.machines.iter().map(|machine| machine.name.as_str()));
-            restored.warnings.extend(roles.lost_grants(client, &names).await);
-            print(global, repository, &restored, &effects)?;
+            let restored = plan.restore(client, &progress(global)).await;
+            let names = Vec::from_iter(plan.machines.iter().map(|machine| machine.saved.name.as_str()));
+            warn(&roles.lost_grants(client, &names).await);
+            print(global, repository, &restored?, &effects)?;
         } else if let Some(data_dir) = &self.data_dir {
             let name = self.name.as_deref().unwrap_or(lifecycle::NODE_NAME);
             let node = new_node(data_dir, name).await?;

@@ -145,13 +145,14 @@ pub async fn import(
         let mut data = Vec::new();
         let bytes = (&mut spooled).take(PIECE_BYTES as u64).read_to_end(&mut data)?;
         if bytes == 0 {
-            if client.import(ImportStep::Finish(cursor)).await?.outbox_paused && !as_json {
+            let finished = client.import(ImportStep::Finish(cursor)).await;
+            roles.lost_grants(client, &[name]).await.into_iter().for_each(output::notice);
+            if finished?.outbox_paused && !as_json {
                 output::notice(format_args!(
                     "the timers, messages and webhooks of {name} are paused, so that a copy repeats none: \
                      start them with `statehouse outbox resume {name}`"
                 ));
             }
-            roles.lost_grants(client, &[name]).await.into_iter().for_each(output::notice);
             return Ok(());
         }
         client.import(ImportStep::Write(Piece { cursor: Some(cursor), data: data.into() })).await?;

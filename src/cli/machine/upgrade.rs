@@ -182,7 +182,10 @@ impl UpgradeCommand {
                 false => client.send_upgrade(request, accept_data_loss).await,
             }
         };
-        let roles = RolesBefore::read(client).await;
+        // Only for a return, because the audit log has a denial for each user who may not list the roles.
+        let history = client.machine_history(&self.name).await.unwrap_or_default();
+        let has_run = history.entries.iter().any(|entry| entry.module == module);
+        let roles = if has_run { RolesBefore::read(client).await } else { RolesBefore::default() };
         let upgraded = with_progress(client, (&self.name, module), STEP, upgrade).await;
         roles.lost_grants(client, &[&self.name]).await.into_iter().for_each(output::notice);
         upgraded

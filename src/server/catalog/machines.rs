@@ -44,8 +44,9 @@ pub(super) fn create(
         true => modules::unmark_all(store)?,
         false => modules::unmark(store, &record.module)?,
     }
+    // A restore knows its module only once it has the archived log.
     if !record.restoring && store.version()? >= ClusterVersion::SAFE_DEFAULTS {
-        new_grants::forget_machine(store, &record.name)?;
+        new_grants::note_creation(store, &record.name, &record.module)?;
     }
     record.group = store.next_id(keys::LAST_GROUP)?;
     record.created_ms = context.time;
@@ -138,7 +139,7 @@ pub(super) fn upgraded(store: &mut Store, upgraded: &MachineUpgraded) -> Result<
     }
     if let Some(mut record) = store.machine_of(upgraded.group)? {
         if record.module != upgraded.module {
-            new_grants::note_switch(store, &record.name, &upgraded.module)?;
+            new_grants::note_switch(store, &record, &upgraded.module)?;
         }
         record.module.clone_from(&upgraded.module);
         store.put_machine(&record)?;

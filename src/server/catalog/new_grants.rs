@@ -2,8 +2,8 @@
 //! the state.
 //!
 //! A grant is safe only with the checks of the code for which it was made. So a return to an earlier module,
-//! by a rollback, an upgrade or a restore, first revokes the grants that are younger than the upgrade which
-//! it undoes. Each machine that was upgraded has a journal for that, which backups keep beside the roles.
+//! by a rollback, an upgrade, a restore or a creation, first revokes the grants that are younger than the
+//! upgrade which it undoes. Each machine that was upgraded has a journal for that, which backups keep beside the roles.
 //! Like the grants, the journal outlives its machine.
 
 use std::ops::ControlFlow;
@@ -14,14 +14,14 @@ use prost::{Message, Oneof};
 use super::access::row;
 use super::command::CatalogCommand;
 use super::store::{ChangeError, Store};
-use super::{issuers, keys};
+use super::{MachineRecord, issuers, keys};
 use crate::access::{RoleGrant, RoleRecord, Settings};
 use crate::error::Fault;
 use crate::id::ClusterVersion;
 use crate::machine::view::{Direction, Span, Table, View};
 
-/// A journal reaches back over this many changes of the module. A rollback undoes only the last ones.
-const SWITCHES_MAX: usize = 8;
+/// A journal names the last modules of its machine, up to this number.
+const SWITCHES_MAX: usize = 16;
 
 /// The events of one machine, oldest first. Each row of the catalog has one event.
 #[derive(Clone, PartialEq, Message)]
@@ -139,34 +139,57 @@ impl GrantJournal {
 
 impl RevokeNewGrants {
     fn apply(self, store: &mut Store) -> Result<Bytes, ChangeError> {
-        let machine = store.machine_of(self.group)?.filter(|it| it.restoring || it.module != self.module);
-        let Some(machine) = machine else { return Ok(Bytes::new()) };
-
-        // A module that the journal lacks ran before all of its events.
-        let events = events(store, &machine.name)?;
-        let since_module = events.rsplit(|event| event.module == self.module).next().unwrap_or_default();
-        let since_upgrade = since_module.iter().skip_while(|event| event.gained.is_some());
-
-        let mut roles = Vec::new();
-        for event in since_upgrade {
-            let Some(gained) = &event.gained else { continue };
-            store.call_state.delete(journal_key(&machine.name, event.number))?;
-            if revoke(store, gained)? && !roles.contains(&gained.name) {
-                roles.push(gained.name.clone());
+        match store.machine_of(self.group)? {
+            Some(machine) if machine.restoring => note_creation(store, &machine.name, &self.module),
+            Some(machine) if machine.module != self.module => {
+                revoke_since(store, &machine.name, &self.module)
             }
+            _ => Ok(Bytes::new()),
         }
-
-        if machine.restoring {
-            note_switch(store, &machine.name, &self.module)?;
-        }
-        if !roles.is_empty() {
-            // Open streams and waiting commands check their rights at each new revision.
-            let mut settings: Settings = store.record(keys::ACCESS)?.unwrap_or_default();
-            settings.revision += 1;
-            store.call_state.set(keys::ACCESS.to_vec(), settings.encode_to_vec())?;
-        }
-        Ok(roles.join(", ").into())
     }
+}
+
+/// Continues the journal of a deleted machine of this name, if there is one. Returns the roles that have lost
+/// grants.
+pub(super) fn note_creation(store: &mut Store, machine: &str, module: &[u8]) -> Result<Bytes, ChangeError> {
+    let events = events(store, machine)?;
+    if events.is_empty() {
+        return Ok(Bytes::new());
+    }
+
+    // A full journal may have dropped the module.
+    let is_full = events.iter().filter(|event| event.gained.is_none()).count() >= SWITCHES_MAX;
+    let may_have_run = is_full || events.iter().any(|event| event.module == module);
+    let roles = if may_have_run { revoke_since(store, machine, module)? } else { Bytes::new() };
+    add_switch(store, machine, module)?;
+    Ok(roles)
+}
+
+/// Revokes the grants that a machine has gained since another module replaced `module`. Returns their roles.
+fn revoke_since(store: &mut Store, machine: &str, module: &[u8]) -> Result<Bytes, ChangeError> {
+    let events = events(store, machine)?;
+    let later = match events.iter().rposition(|event| event.module == module) {
+        Some(at) => Vec::from_iter(events[at + 1..].iter().skip_while(|event| event.gained.is_some())),
+        // The module ran before all of the events.
+        None => Vec::from_iter(&events),
+    };
+
+    let mut roles = Vec::new();
+    for event in later {
+        let Some(gained) = &event.gained else { continue };
+        store.call_state.delete(journal_key(machine, event.number))?;
+        if revoke(store, gained)? && !roles.contains(&gained.name) {
+            roles.push(gained.name.clone());
+        }
+    }
+
+    if !roles.is_empty() {
+        // Open streams and waiting commands check their rights at each new revision.
+        let mut settings: Settings = store.record(keys::ACCESS)?.unwrap_or_default();
+        settings.revision += 1;
+        store.call_state.set(keys::ACCESS.to_vec(), settings.encode_to_vec())?;
+    }
+    Ok(roles.join(", ").into())
 }
 
 /// Takes grants from a role, and returns whether it had any. The cluster's own users keep their rights on
@@ -181,24 +204,44 @@ fn revoke(store: &mut Store, gained: &RoleRecord) -> Result<bool, ChangeError> {
     Ok(role.grants.len() < count)
 }
 
-/// Records that a machine has begun to run another module, and drops the oldest events.
-pub(super) fn note_switch(store: &mut Store, machine: &str, module: &[u8]) -> Result<(), ChangeError> {
+/// Records that a machine has begun to run another module than that of its record.
+pub(super) fn note_switch(
+    store: &mut Store,
+    record: &MachineRecord,
+    module: &[u8],
+) -> Result<(), ChangeError> {
     if store.version()? < ClusterVersion::SAFE_DEFAULTS {
         return Ok(());
     }
+    if events(store, &record.name)?.is_empty() {
+        add_switch(store, &record.name, &record.module)?;
+    }
+    add_switch(store, &record.name, module)
+}
 
+/// Also drops the oldest switches, and the events of grants that are gone.
+fn add_switch(store: &mut Store, machine: &str, module: &[u8]) -> Result<(), ChangeError> {
     let events = events(store, machine)?;
+    let mut switches = 1;
+    for event in events.iter().rev() {
+        switches += usize::from(event.gained.is_none());
+        let is_kept = match &event.gained {
+            Some(gained) => is_held(store, gained)?,
+            None => switches <= SWITCHES_MAX,
+        };
+        if !is_kept {
+            store.call_state.delete(journal_key(machine, event.number))?;
+        }
+    }
+
     let number = events.last().map_or(0, |event| event.number + 1);
-
-    // A rollback to a module that the journal lacks undoes all of it. So the switches before the last one
-    // that precedes a grant tell nothing.
-    let switches = || events.iter().rev().filter(|event| event.gained.is_none()).map(|event| event.number);
-    let first_grant = events.iter().find(|event| event.gained.is_some());
-    let first_needed = first_grant.map_or(Some(number), |grant| switches().find(|it| *it < grant.number));
-    let first_kept = first_needed.max(switches().nth(SWITCHES_MAX - 2)).unwrap_or(0);
-    store.call_state.delete_span(&journal_key(machine, 0), Some(&journal_key(machine, first_kept)))?;
-
     put(store, machine, JournalEvent { number, module: module.to_vec(), gained: None })
+}
+
+/// Whether a role still has a grant that it has gained.
+fn is_held(store: &Store, gained: &RoleRecord) -> Result<bool, ChangeError> {
+    let role = store.record::<RoleRecord>(&row(keys::ROLES, &gained.name))?;
+    Ok(role.is_some_and(|role| gained.grants.iter().any(|grant| role.grants.contains(grant))))
 }
 
 /// Records that a role has gained a grant.
@@ -243,8 +286,7 @@ pub(super) fn noting_opened_roles(
 /// Deletes the journal of a deleted machine, unless a restore could have grants to revoke.
 pub(super) fn note_deletion(store: &mut Store, machine: &str) -> Result<(), ChangeError> {
     for gained in events(store, machine)?.into_iter().filter_map(|event| event.gained) {
-        let role = store.record::<RoleRecord>(&row(keys::ROLES, &gained.name))?;
-        if role.is_some_and(|role| gained.grants.iter().any(|grant| role.grants.contains(grant))) {
+        if is_held(store, &gained)? {
             return Ok(());
         }
     }
@@ -252,7 +294,7 @@ pub(super) fn note_deletion(store: &mut Store, machine: &str) -> Result<(), Chan
 }
 
 /// Deletes the journal of a machine.
-pub(super) fn forget_machine(store: &mut Store, machine: &str) -> Result<(), ChangeError> {
+fn forget_machine(store: &mut Store, machine: &str) -> Result<(), ChangeError> {
     let (start, end) = journal_span(machine);
     store.call_state.delete_span(&start, Some(&end))?;
     Ok(())

@@ -1,7 +1,7 @@
 //! Deployments that would do harm are refused before their first step.
 
 use super::{Checkout, Node, Variant, assert_stopped, changes, run};
-use crate::harness::process::{assert_has, component};
+use crate::harness::process::{assert_has, component, write_file};
 use crate::harness::wait::SOON;
 use crate::operations::archive::{moment, wait_covered};
 use crate::operations::standby::{start_standby, wait_current};
@@ -190,6 +190,35 @@ fn an_upgrade_and_a_restore_to_an_earlier_module_revoke_the_later_grants() {
     assert!(may_deposit());
     assert_has(&restore(&first).stderr, &lost);
     assert!(module() == earlier && !may_deposit());
+}
+
+#[test]
+fn the_grants_of_a_deleted_machine_are_revoked_only_for_an_earlier_module() {
+    let (node, checkout) = (Node::temporary(&[]), Checkout::new());
+    let may_deposit = || run(&node, "role list").ok().contains("deposit");
+    let module = || run(&node, "machine show shop --json").json()["module"].as_str().unwrap().to_owned();
+    let replace = |command: &str| {
+        run(&node, "machine delete shop --yes").ok();
+        run(&node, command).ok();
+    };
+    checkout.deploy(&node, "").ok();
+    let earlier = module();
+    checkout.save("shop/machine.bin", Variant::Good);
+    checkout.edit("\"email\"]", "\"email\", \"deposit\"]");
+    checkout.deploy(&node, "").ok();
+    let rows = write_file(node.directory(), "rows.jsonl", run(&node, "machine export shop").stdout);
+    checkout.save("new.wasm", Variant::Rounding);
+
+    replace(&format!("machine create shop --module {}", module()));
+    replace(&format!("machine import shop {rows} --module {}", checkout.path("new.wasm").display()));
+    assert!(may_deposit());
+    run(&node, &format!("machine upgrade shop --force --module {earlier}")).ok();
+    assert!(!may_deposit());
+
+    checkout.deploy(&node, "--redeploy").ok();
+    assert!(may_deposit());
+    replace(&format!("machine create shop --module {earlier}"));
+    assert!(!may_deposit());
 }
 
 #[test]

@@ -24,7 +24,7 @@ use crate::access::{
 use crate::backup::rows::END_OF_ROWS;
 use crate::backup::{ImportStep, ResidentOptions, SeenIds};
 use crate::catalog::{
-    BanChange, Change, Destination, GrantJournal, IssuerChange, JournalChange, MachineRecord, ReplicaRecord,
+    BanChange, Change, Destination, IssuerChange, JournalChange, MachineRecord, ReplicaRecord,
 };
 use crate::entry::{Entry, EntryKind, GroupLog, HardState, LogWrite, Membership};
 use crate::error::Error;
@@ -240,8 +240,7 @@ impl Backups {
         if self.context.following.is_standby() {
             return Ok(());
         }
-        let journal = GrantJournal::of(&*self.catalog.replica.read_state().view, &record.name)?;
-        let Some(journal) = journal else { return Ok(()) };
+        let Some(journal) = self.users.journal(&record.name)? else { return Ok(()) };
         // The journal lacks the modules of refused upgrades, and a corrected one.
         let module = next_modules(log).rfind(|module| journal.has_module(&module.0));
         self.users.revoke_new_grants(record, module.unwrap_or(saved_module)).await

@@ -23,7 +23,7 @@ use super::report::Reports;
 use super::requester::Requester;
 use super::router::Router;
 use crate::access::{self, RulesChange};
-use crate::catalog::{Change, JournalChange, MachineRecord, RevokeNewGrants};
+use crate::catalog::{Change, GrantJournal, JournalChange, MachineRecord, RevokeNewGrants};
 use crate::error::Error;
 use crate::id::{ClusterVersion, Digest};
 
@@ -65,6 +65,11 @@ impl Users {
     pub async fn confirm_rules(&self) -> bool {
         let Ok(_inside) = self.lifecycle.enter() else { return false };
         matches!(tokio::time::timeout(CONFIRM_TIMEOUT, self.router.confirm_catalog()).await, Ok(Ok(())))
+    }
+
+    /// The journal of grants under a machine's name, if there is one.
+    pub fn journal(&self, machine: &str) -> Result<Option<GrantJournal>, Error> {
+        Ok(GrantJournal::of(&*self.catalog.replica.read_state().view, machine)?)
     }
 
     /// Revokes the grants that a machine has gained since it last ran `module`, and waits until the other

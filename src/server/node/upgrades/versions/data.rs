@@ -145,9 +145,7 @@ impl Versions {
                 true => 0,
                 false => self.build_indexes(&check, options.accepts_data_loss, !options.hides_rows).await?,
             };
-            if options.revokes_later_grants && self.is_earlier(&found, module).await? {
-                self.revoke_new_grants(&found, module).await?;
-            }
+            self.revoke_later_grants(&found, module, options).await?;
             let proposed = self.machines.propose_upgrade(
                 requester,
                 &found,
@@ -165,11 +163,25 @@ impl Versions {
         }
     }
 
-    /// Whether the machine first ran this module before it first ran its present one.
-    async fn is_earlier(&self, machine: &Machine, module: Digest) -> Result<bool, Error> {
+    /// Revokes the later grants if the machine first ran this module before it first ran its present one.
+    pub(super) async fn revoke_later_grants(
+        &self,
+        machine: &Machine,
+        module: Digest,
+        options: UpgradeOptions,
+    ) -> Result<(), Error> {
+        if !options.revokes_later_grants {
+            return Ok(());
+        }
         let query = VersionsQuery { with_history: true, ..VersionsQuery::default() };
-        let (seen, module) = (self.read_even_halted(machine, query).await?, module.to_string());
-        Ok(seen.history.iter().take_while(|it| it.module != seen.status.module).any(|it| it.module == module))
+        let seen = self.read_even_halted(machine, query).await?;
+        let first_run = |module: &str| seen.history.iter().position(|entry| entry.module == module);
+        let is_earlier = match first_run(&module.to_string()) {
+            Some(position) => Some(position) < first_run(&seen.status.module),
+            // An imported machine has no history, but may continue the journal of a deleted one.
+            None => self.users.journal(&machine.record.name)?.is_some_and(|it| it.has_module(&module.0)),
+        };
+        if is_earlier { self.revoke_new_grants(machine, module).await } else { Ok(()) }
     }
 
     /// Describes a change without making it. The data of the module that runs is checked against that module.

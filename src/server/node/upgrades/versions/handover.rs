@@ -78,6 +78,7 @@ impl Versions {
                  only `save` and `restore` first, and change the rest in a second upgrade",
             ));
         }
+        self.revoke_later_grants(machine, module, options).await?;
         let group = machine.record.group();
         match self.router.propose(requester, group, replacement.operation()).await?.outcome {
             Outcome::Ok(_) => self.machines.publish_module(requester, group, module).await,
