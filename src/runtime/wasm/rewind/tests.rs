@@ -265,6 +265,12 @@ fn a_call_that_prints_or_keeps_handles_is_rewound_and_gets_the_same_numbers() {
 fn a_call_that_disturbs_the_order_of_handles_is_not_rewound() {
     for (start, rest) in [
         ("", "(call $print) (call $print) (call $close (i32.const 1)) (call $close (i32.const 2))"),
+        // No handle is left, but the next one would be 2.
+        (
+            "",
+            "(call $print) (call $print) (call $close (i32.const 1)) (call $close (i32.const 2))
+            (return (call $ok))",
+        ),
         ("(call $print)", "(call $close (i32.const 1)) (return (call $ok))"),
     ] {
         let mut twins = with_handles(start, rest);
