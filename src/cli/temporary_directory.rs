@@ -27,7 +27,7 @@ impl TemporaryDirectory {
         // A terminal sends its signals to the command's process group.
         let mut holder = command.process_group(0).spawn().context("cannot start a process")?;
         let mut line = String::new();
-        BufReader::new(holder.stdout.take().expect("a pipe")).read_line(&mut line)?;
+        BufReader::new(holder.stdout.take().expect("it is piped")).read_line(&mut line)?;
         match line.strip_suffix('\n') {
             Some(name) => Ok(TemporaryDirectory { path: std::env::temp_dir().join(name), holder }),
             None => {
@@ -56,7 +56,8 @@ impl HoldDirectory {
         // A supervisor may send its signal to all processes of the command.
         let _caught = Signals::catch()?;
         let directory = tempfile::Builder::new().prefix("statehouse-").tempdir()?;
-        writeln!(io::stdout(), "{}", directory.path().file_name().expect("a name").display())?;
+        let name = directory.path().file_name().expect("the path ends with a random name");
+        writeln!(io::stdout(), "{}", name.display())?;
         io::copy(&mut io::stdin(), &mut io::sink())?;
         Ok(directory.close()?)
     }

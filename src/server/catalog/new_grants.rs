@@ -3,8 +3,8 @@
 //!
 //! A grant is safe only with the checks of the code for which it was made. So a return to an earlier module,
 //! by a rollback, an upgrade, a restore or a creation, first revokes the grants that are younger than the
-//! upgrade which it undoes. Each machine that was upgraded has a journal for that, which backups keep beside the roles.
-//! Like the grants, the journal outlives its machine.
+//! upgrade which it undoes. Each machine that was upgraded has a journal for that, which backups keep beside
+//! the roles. Like the grants, the journal outlives its machine.
 
 use std::ops::ControlFlow;
 

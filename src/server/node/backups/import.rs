@@ -229,7 +229,7 @@ impl Backups {
         restored
     }
 
-    /// Revokes the grants that a deleted machine of this name gained with later modules than the restored one.
+    /// Revokes the grants that a deleted machine of this name gained after the restored module.
     async fn revoke_later_grants(
         &self,
         record: &MachineRecord,

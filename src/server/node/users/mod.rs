@@ -84,7 +84,7 @@ impl Users {
         let (roles, index) = self.router.command_catalog(Requester::NONE, command).await?;
         if !roles.is_empty() {
             let roles = String::from_utf8_lossy(&roles);
-            tracing::warn!(machine = machine.name, %roles, "revoked the grants that came with a later module");
+            tracing::warn!(machine = machine.name, %roles, "revoked the grants of a later module");
             self.reports.wait_catalog_applied(index).await?;
         }
         Ok(())
