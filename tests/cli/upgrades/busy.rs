@@ -22,7 +22,8 @@ fn keep_writing(node: &Node) -> Runtime {
 }
 
 fn await_writes(node: &Node) {
-    let last = || run(node, "table rows m lots --reverse --limit 1").ok().to_owned();
+    // The listing fails while a damaged row is the last one.
+    let last = || run(node, "table rows m lots --reverse --limit 1").stdout;
     let before = last();
     WAIT.until("the clients write", || last() != before);
 }
