@@ -102,7 +102,13 @@ async fn bad_requests_are_named_and_change_nothing() {
     let node = Node::open(config(&directory)).await.unwrap();
     let kv = node.builtin("kv").await.unwrap();
     node.create_machine("kv", kv, Bytes::new()).await.unwrap();
-    let before = node.machine("kv").unwrap();
+    // A replica counts its instances after it has answered.
+    let state = || {
+        let mut machine = node.machine("kv").unwrap();
+        let replica = machine.replica.take().unwrap();
+        (machine, replica.applied, replica.revision, replica.hash)
+    };
+    let before = state();
 
     assert!(error_text(node.apply("no", Bytes::new()).await).contains("\"no\""));
     let large = Bytes::from(vec![0; (2 << 20) + 1]);
@@ -124,7 +130,7 @@ async fn bad_requests_are_named_and_change_nothing() {
     let error = error_text(node.push_module(push(b"junk", unknown)).await);
     assert!(error.contains("corrupted in transit"), "{error}");
     assert_eq!(node.modules().len(), 1);
-    assert_eq!(node.machine("kv").unwrap(), before);
+    assert_eq!(state(), before);
     node.shutdown().await;
 }
 
