@@ -57,6 +57,8 @@ pub struct Cluster {
     pub links: Links,
     /// The program with which nodes start, if it is not the one under test.
     pub release: Option<PathBuf>,
+    /// The archive that the next first node follows.
+    followed: Option<PathBuf>,
     /// None: all nodes use the computer's clock and disk.
     hardware: Option<Hardware>,
     /// Kept on disk if the test fails, to find the cause.
@@ -123,7 +125,7 @@ impl Cluster {
             let advertised = format!("{}:{PEER_PORT}", member.advertised);
             links.open(node, &advertised, listens).await.expect("no other program uses the address");
         }
-        Cluster { members, links, release: None, hardware, directory: Some(directory) }
+        Cluster { members, links, release: None, followed: None, hardware, directory: Some(directory) }
     }
 
     /// Takes effect at the node's next start.
@@ -174,6 +176,13 @@ impl Cluster {
         for (&node, process) in nodes.iter().zip(started) {
             self.members[node].process = Some(process);
         }
+    }
+
+    /// Starts the first node of an empty cluster as a standby, and waits until it has data.
+    pub fn begin_standby(&mut self, node: usize, archive: &Path) {
+        self.followed = Some(archive.into());
+        self.begin(&[node]);
+        self.followed = None;
     }
 
     /// Starts a node that cannot write files larger than `file_bytes_max`, which imitates a full disk without
@@ -244,6 +253,8 @@ impl Cluster {
         let others: Vec<String> = others.map(|other| self.address(other)).collect();
         if !others.is_empty() {
             command.args(["--join", &others.join(",")]);
+        } else if let Some(archive) = &self.followed {
+            command.arg("--follow").arg(archive);
         } else if !member.data.exists() {
             // The former release could not open a directory that this build has founded.
             if self.release.is_none() {

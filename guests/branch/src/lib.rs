@@ -1,6 +1,6 @@
 //! A branch of a bank, for the test of the whole system in `tests/lockstep/system`.
 //!
-//! Each message, webhook and request moves one coin. The branch detects no duplicates of its own, so its
+//! Each message, webhook and charge moves one coin. The branch detects no duplicates of its own, so its
 //! books show every input that the host loses or repeats.
 
 use std::hint::black_box;
@@ -37,6 +37,7 @@ struct Item {
 /// An instruction to the payment provider, which answers with the order if it has taken the coin.
 #[derive(Type)]
 enum Instruction {
+    /// The order, perhaps followed by a space and the time.
     Pay(String),
     /// Makes the outcome of an order final: the provider takes no coin for it afterwards.
     Close(String),
@@ -101,13 +102,16 @@ pub mod branch {
         ctx.every(Duration::from_millis(ms.into()), Machine::tick(order, to)).expect(HAS_ROOM);
     }
 
-    /// Pays a coin to the provider. The coin returns if the provider does not take it.
+    /// Pays a coin to the provider, and sends a mail. The coin returns if the provider does not take it.
     #[command]
     fn pay(ctx: &Context, order: &str) {
         book(ctx, "balance", "held", 1);
         add(ctx, "payments", 1);
-        ctx.post(PROVIDER, &Instruction::Pay(order.into()), Some(Machine::paid(order, false)))
+        let now = ctx.now().timestamp_millis();
+        ctx.post(PROVIDER, &Instruction::Pay(format!("{order} {now}")), Some(Machine::paid(order, false)))
             .expect(HAS_ROOM);
+        let mail = Request::new("POST", ["mails"]).json(&format!("{order} {now}"));
+        ctx.request(PROVIDER, &mail, Machine::mailed()).expect(HAS_ROOM);
     }
 
     /// Like `pay`, with a request. A timer cancels it, unless it has ended by then.
@@ -197,6 +201,9 @@ pub mod branch {
             }
         }
     }
+
+    #[task]
+    fn mailed(_ctx: &Context) {}
 
     #[task]
     fn give_up(ctx: &Context, request: u64) {

@@ -19,7 +19,7 @@ use crate::machine::guest::QueryView;
 use crate::machine::isolation::{ISOLATION_ROW, InstanceRule};
 use crate::machine::lease::{self, Lease, LeaseCounts};
 use crate::machine::observation::{Observation, QUESTION_PREFIX};
-use crate::machine::outbox::{Entry, Lineage, Origin};
+use crate::machine::outbox::{Entry, Lineage, Origin, Siblings};
 use crate::machine::outcome::Context;
 use crate::machine::overlay::{Overlay, Write};
 use crate::machine::principal::Principal;
@@ -128,8 +128,6 @@ enum Purpose {
 /// What a call has used of its limits.
 #[derive(Clone, Copy, Debug, Default)]
 struct Usage {
-    /// The entries of the outbox that have got a lineage.
-    entries: u32,
     write_bytes: usize,
     /// How many of the written bytes are those of events.
     event_bytes: usize,
@@ -180,6 +178,8 @@ struct CallData {
     observation: Option<Observation>,
     origin: Origin,
     lineage: Option<Lineage>,
+    /// The entries of the outbox that have got a lineage in the current call.
+    siblings: Siblings,
     owners: Owners,
     /// The cluster version whose rules apply to the batch.
     version: ClusterVersion,
@@ -285,6 +285,7 @@ impl CallState {
             observation: None,
             origin: Origin::Other,
             lineage: None,
+            siblings: Siblings::default(),
             owners: Owners::default(),
             version: ClusterVersion::FIRST,
             is_resident: false,
@@ -324,6 +325,7 @@ impl CallState {
         self.0.leases_saved = self.0.leases;
         self.0.context = context;
         self.0.usage = Usage::default();
+        self.0.siblings = Siblings::default();
         self.0.log_lines.clear();
     }
 
@@ -333,6 +335,7 @@ impl CallState {
         self.0.events.rollback();
         self.0.leases = self.0.leases_saved;
         self.0.usage = Usage::default();
+        self.0.siblings = Siblings::default();
     }
 
     /// The number of events that the current call has emitted.
@@ -779,9 +782,7 @@ impl CallState {
             return Ok(Bytes::new());
         }
 
-        let position = self.0.usage.entries;
-        self.0.usage.entries += 1;
-        Ok(lineage.of_entry(position, entry))
+        Ok(lineage.of_entry(entry, &mut self.0.siblings))
     }
 
     pub(super) fn time_ms(&self) -> u64 {

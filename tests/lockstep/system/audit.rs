@@ -74,6 +74,9 @@ impl System {
             faults.push(format!("the total is off by {surplus:+}, and {announced:+} was announced"));
         }
         faults.extend(self.provider.faults());
+        if self.has_once_only_effects {
+            faults.extend(self.provider.repetitions());
+        }
         assert!(faults.is_empty(), "the audit has failed:\n{}", faults.join("\n"));
         for machine in MACHINES {
             self.operator.run(&format!("machine verify {machine}"));

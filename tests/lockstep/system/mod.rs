@@ -1,9 +1,10 @@
 //! The test of the whole system: machines of `guests/branch` move coins by commands, hooks, timers, messages,
 //! webhooks and requests, while nodes fail and an operator applies the manual's remedies. The total must be
-//! exact, or differ by exactly the amount that a command has announced. No schedule may skip or repeat.
+//! exact, or differ by exactly the amount that a command has announced. No schedule may skip or repeat, no
+//! order may be charged under two keys, and no mail may arrive twice.
 //!
-//! A round takes each of the [`STEPS`], [`conservation::STEPS`] and [`resident::STEPS`] once. `make test`
-//! runs one round, and
+//! A round takes each of the [`STEPS`], [`conservation::STEPS`] and [`resident::STEPS`] once, and the
+//! [`PROMOTION`]. `make test` runs one round, and
 //!
 //!     make test-system SYSTEM_MINUTES=60 SYSTEM_SEED=7
 //!
@@ -96,6 +97,8 @@ const STEPS: &[Step] = &[
     ("bad node: frozen", bad_nodes::freeze_leader),
 ];
 
+const PROMOTION: Step = ("promote a standby", remedies::promote_standby);
+
 /// Steps that `make test` leaves out, because they compare times or wait for long.
 const FURTHER_STEPS: &[Step] = &[
     ("bad node: damage while running", bad_nodes::verify_damage),
@@ -158,6 +161,8 @@ struct System {
     /// Only for choices that do not depend on timing, so that a seed repeats them.
     random: Random,
     counts: Counts,
+    /// False if the system has begun on the former release, which repeats effects.
+    has_once_only_effects: bool,
     directory: PathBuf,
     /// The name of the present step.
     step: &'static str,
@@ -183,6 +188,7 @@ impl System {
             cluster,
             random,
             counts,
+            has_once_only_effects: release.is_none(),
             directory,
             step: "",
         };
@@ -198,7 +204,7 @@ impl System {
         let (url, module) = (&self.provider.url, self.module(0));
         let mut file = format!(
             "application = 'bank'\n[destinations.provider]\nurl = '{url}'\nmachines = {MACHINES:?}\n\
-             secret.file = 'secret'\nallow = ['PUT /charges/*']\n"
+             secret.file = 'secret'\nallow = ['PUT /charges/*', 'POST /mails']\n"
         );
         // Backups read small machines together, and the others one after another.
         for (machine, ballast) in MACHINES.into_iter().zip([0, 0, 100, 100]) {
@@ -274,7 +280,7 @@ impl Drop for Report {
 
 /// The steps whose names contain one of the `parts`.
 fn select_steps(is_short: bool, parts: &str) -> Vec<Step> {
-    let mut steps = [STEPS, conservation::STEPS, resident::STEPS].concat();
+    let mut steps = [STEPS, conservation::STEPS, resident::STEPS, &[PROMOTION]].concat();
     if !is_short {
         steps.extend([FURTHER_STEPS, conservation::FURTHER_STEPS, resident::FURTHER_STEPS].concat());
     }
@@ -307,8 +313,7 @@ async fn the_total_is_exact_or_differs_as_announced() {
             break;
         }
         if number % steps.len() == 0 {
-            // The seed of `make test` keeps its meaning if the steps of `conservation` and `resident` follow
-            // the others.
+            // The seed of `make test` keeps its meaning if only `STEPS` are shuffled.
             let shuffled = if is_short { STEPS.len() } else { steps.len() };
             system.random.shuffle(&mut steps[..shuffled]);
         }

@@ -1,6 +1,8 @@
 //! The receiver of webhooks and requests: a payment provider with correct books behind an unreliable proxy.
 //!
-//! It takes at most one coin for each order, as the manual advises for senders that may be restored.
+//! It takes at most one coin for each order, as the manual advises for senders that may be restored. It also
+//! counts what two simpler services would do: one charges for each idempotency key, and one ignores keys and
+//! sends a mail for each arrival.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -41,12 +43,32 @@ struct Records {
     orders: HashMap<String, bool>,
     /// The names of the requests that have arrived.
     requests: HashSet<String>,
+    /// The idempotency keys with which each order's webhook has arrived.
+    charges: HashMap<String, HashSet<String>>,
+    /// The arrivals of each mail. A command that runs again after a restore writes another mail.
+    mails: HashMap<String, u32>,
     faults: Vec<String>,
 }
 
 impl Records {
+    /// Every second mail is sent, but its connection is closed without a response.
+    fn mail(&mut self, text: &str, counts: &Counts) -> Option<(&'static str, String)> {
+        counts.add("mails: arrivals", 1);
+        *self.mails.entry(text.into()).or_default() += 1;
+        (self.mails[text] > 1 || self.mails.len().is_multiple_of(2)).then(|| ("200 OK", String::new()))
+    }
+
     /// Returns the status with any headers, and the body. `None` closes the connection.
-    fn respond(&mut self, key: String, request: Value, counts: &Counts) -> Option<(&'static str, String)> {
+    fn respond(
+        &mut self,
+        key: String,
+        mut request: Value,
+        counts: &Counts,
+    ) -> Option<(&'static str, String)> {
+        if let Some((order, _time)) = request["pay"].as_str().and_then(|text| text.split_once(' ')) {
+            self.charges.entry(order.into()).or_default().insert(key.clone());
+            request["pay"] = order.into();
+        }
         let treatments = <Treatment as clap::ValueEnum>::value_variants();
         let treatment = treatments[self.webhooks.len() % treatments.len()];
         let new = Webhook { request: request.clone(), treatment, attempts: 0 };
@@ -110,6 +132,15 @@ impl Provider {
             as i64
     }
 
+    /// The effects that the simpler services would have had more than once.
+    pub fn repetitions(&self) -> Vec<String> {
+        let records = self.records.lock();
+        let charges = records.charges.iter().map(|(order, keys)| ("charges of", order, keys.len()));
+        let mails = records.mails.iter().map(|(text, &count)| ("arrivals of the mail", text, count as usize));
+        let repeated = charges.chain(mails).filter(|(_, _, count)| *count > 1);
+        repeated.map(|(what, name, count)| format!("{count} {what} {name}")).collect()
+    }
+
     /// The broken promises that the provider has seen.
     pub fn faults(&self) -> Vec<String> {
         self.records.lock().faults.clone()
@@ -125,12 +156,15 @@ async fn serve(stream: TcpStream, records: Arc<Mutex<Records>>, counts: Counts) 
     let header = |name: &str| head.lines().find_map(|line| line.strip_prefix(name)).expect("a header");
     let mut body = vec![0; header("content-length: ").parse().expect("a length")];
     stream.read_exact(&mut body).await.ok()?;
-    let request = serde_json::from_slice(&body).expect("the guest posts JSON");
+    let request: Value = serde_json::from_slice(&body).expect("the guest posts JSON");
     if let Some((name, _)) = head.strip_prefix("PUT /charges/").and_then(|rest| rest.split_once(' ')) {
         counts.add("requests: attempts that arrived", 1);
         records.lock().requests.insert(name.into());
     }
-    let (status, body) = records.lock().respond(header("idempotency-key: ").into(), request, &counts)?;
+    let (status, body) = match request.as_str() {
+        Some(text) => records.lock().mail(text, &counts)?,
+        None => records.lock().respond(header("idempotency-key: ").into(), request, &counts)?,
+    };
     let response =
         format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     stream.write_all(response.as_bytes()).await.ok()

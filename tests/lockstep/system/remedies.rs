@@ -192,14 +192,30 @@ fn archived_until(system: &mut System, former: &str) -> String {
     })
 }
 
-/// Destroys all nodes while their outboxes work. Restores the cluster into a directory or a running node.
-pub fn restore_cluster(system: &mut System, saved: &Saved) {
+/// Destroys all nodes while their outboxes work.
+fn destroy_cluster(system: &mut System) {
     system.customers.wait_for_orders(2);
     system.customers.stop();
     system.cluster.kill(&system.cluster.running());
     system.cluster.with_data().into_iter().for_each(|node| system.cluster.empty(node));
     // A partition that began before the backup would keep a new node from joining (seed 753403).
     system.cluster.links.heal();
+}
+
+/// Replaces the cluster by a standby of its archive, which lacks the last orders.
+pub fn promote_standby(system: &mut System) {
+    let saved = archive(system, "");
+    system.customers.wait_for_orders(RUSH);
+    destroy_cluster(system);
+    system.cluster.begin_standby(0, &system.directory.join("backups"));
+    system.avoid(&[]);
+    system.operator.run("cluster promote");
+    continue_cluster(system, &saved);
+}
+
+/// Destroys the cluster, and restores it into a directory or a running node.
+pub fn restore_cluster(system: &mut System, saved: &Saved) {
+    destroy_cluster(system);
     let restore = format!("restore backups {}", saved.point);
     if system.one_in(2) {
         let name = system.cluster.name(0);
@@ -211,6 +227,11 @@ pub fn restore_cluster(system: &mut System, saved: &Saved) {
         system.avoid(&[]);
         system.operator.change_afresh(&restore, |operator| delete(operator, &MACHINES));
     }
+    continue_cluster(system, saved);
+}
+
+/// Adds the other nodes to the first one, and lets the customers repeat the orders that may be lost.
+fn continue_cluster(system: &mut System, saved: &Saved) {
     (1..ZONES).for_each(|node| system.cluster.begin(&[node]));
     system.avoid(&[]);
     membership::settle(system);

@@ -43,7 +43,7 @@ pub use self::chain::hops_after;
 pub use self::entry::{Entry, Kind, Lane, Receipt, Receipts, Status};
 pub use self::inbox::Delivery;
 pub use self::inbox::{Envelope, Inbox};
-pub(super) use self::lineage::Lineage;
+pub(super) use self::lineage::{Lineage, Siblings};
 pub use self::numbers::NumberSet;
 pub use self::request::{Field, HttpRequest, HttpResponse};
 pub use self::rows::Summary;

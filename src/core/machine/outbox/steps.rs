@@ -247,6 +247,7 @@ impl BatchRun<'_> {
         self.charge_owner_of(entry);
         // The ticks of a repeating timer would all have the same one.
         let lineage = if entry.interval_ms == 0 { Lineage::read(&entry.lineage) } else { None };
+        let lineage = lineage.map(|it| entry.receipt.as_ref().map_or(it, |receipt| it.after(receipt)));
         let sender = self.call_state().packed_user().to_owned();
         if !entry.schedule.is_empty() {
             self.call_state().set_user(&entry.schedule);
