@@ -111,7 +111,7 @@ fn arguments_come_from_the_path_the_query_and_the_body_and_wrong_ones_stay_out_o
 }
 
 #[test]
-fn a_route_reads_links_and_drops_no_part_of_a_request() {
+fn a_route_drops_no_part_of_a_request() {
     let (node, _checkout) = start("[api]\nignore_unknown_fields = true\n");
     let put = |header: &str, body: &str| send(&node.public, "PUT /api/articles/7?title=Tea", &[header], body);
     for header in [
@@ -126,7 +126,24 @@ fn a_route_reads_links_and_drops_no_part_of_a_request() {
 
     let form = "content-type: application/x-www-form-urlencoded";
     assert_eq!(put(form, "csrf=%FF").status, 201);
-    assert_has(ask(&node, "GET /api/articles/007?utm_term=Zo%EB&utm_x=100%", "").ok(), &["Tea"]);
+}
+
+#[test]
+fn a_route_reads_what_links_and_forms_send() {
+    let (node, checkout) = (Node::temporary(&PUBLIC), Checkout(directory()));
+    let routes = "[routes]\n'GET /read/{key}' = 'read'\n'POST /plans' = 'plan'\n";
+    let visitors = VISITORS.replace("wiki", "chores");
+    let file = format!("machines.chores.module = {:?}\n{routes}{visitors}", component("chores"));
+    checkout.write("statehouse.toml", &file);
+    checkout.deploy(&node, "").ok();
+
+    let links = ["01?steps=0&padding=0", "1?steps=0&padding=0&utm_term=Zo%EB", "1?steps=0&padding=0&x=100%"];
+    let links = links.map(|link| ask(&node, &format!("GET /read/{link}"), "").status);
+    let form = ["content-type: application/x-www-form-urlencoded"];
+    let forms = ["True", "1", "0&repeats=1", "true&repeats=false"].map(|repeats| {
+        send(&node.public, "POST /plans", &form, format!("label=a&steps=0&timers=0&repeats={repeats}")).status
+    });
+    assert_eq!((links, forms), ([200; 3], [200; 4]));
 }
 
 #[test]

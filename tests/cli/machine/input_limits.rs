@@ -29,6 +29,27 @@ pub fn guest(directory: &Path) -> String {
 }
 
 #[test]
+fn instructions_that_call_the_engine_cost_more_fuel_than_others() {
+    let (node, directory) = (Node::temporary(&[]), directory());
+    let instructions = ["i32.eqz (i32.const 0)", "ref.func $ok", "memory.grow (i32.const 0)"];
+    let codes = instructions.map(|instruction| {
+        // With the second attempt, a command has twelve units for each turn. The loop itself takes seven.
+        let apply = format!(
+            "(local.set $c (i32.mul (local.get $case) (i32.const 200000)))
+             (loop (drop ({instruction}))
+                (br_if 0 (i32.gt_s (local.tee $c (i32.sub (local.get $c) (i32.const 1))) (i32.const 0))))
+             (call $ok)"
+        );
+        let guest = stored(&guest_text("(elem declare func $ok)", &apply, "(call $ok)"));
+        let (name, module) = (&instruction[..3], write_file(directory.path(), "guest.wasm", guest));
+        node.run(["machine", "create", name, "--module", &module]).ok();
+        node.run(["machine", "set", name, "input_fuel=1200000"]).ok();
+        node.run(["apply", name, "turn"]).code
+    });
+    assert_eq!(codes, [0, 1, 1]);
+}
+
+#[test]
 fn raised_limits_survive_a_crash_an_export_and_a_backup() {
     let directory = directory();
     let path = |name: &str| directory.path().join(name).to_str().expect("text").to_owned();
