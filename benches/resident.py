@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
 """Measures what a resident machine's replays and snapshots cost, on one node with the default settings.
 
-    benches/resident.py PROGRAM [crash | memory | snapshots]...
+    benches/resident.py PROGRAM [calls | crash | memory | snapshots]...
 
-All three parts together take about two minutes. docs/benchmarks.md explains their methods.
+All parts together take about three minutes. docs/benchmarks.md explains their methods.
 """
 
+import copy
 import json
 import statistics
 import subprocess
@@ -13,6 +14,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
@@ -116,7 +118,7 @@ def new_node(program: str) -> Iterator[Node]:
 
 
 def figure(values: list[float]) -> str:
-    return f"{statistics.median(values):,.1f} ms ({min(values):,.1f} to {max(values):,.1f})"
+    return f"{statistics.median(values):,.2f} ms ({min(values):,.2f} to {max(values):,.2f})"
 
 
 def calibrated_command(program: str) -> str:
@@ -166,10 +168,51 @@ def measure_crashes(program: str) -> None:
                     assert answers.count(b'"status":200,"length"') == COMMANDS_PER_REQUEST, answers
                 first.append(crash_ms(node))
                 second.append(crash_ms(node))
-        print(
-            f"  {state}: a restore takes {restore_ms:,.1f} ms, so the bound is {3 * restore_ms + 50:,.1f} ms"
-        )
+        print(f"  {state}: a restore takes {restore_ms:,.1f} ms")
         print(f"    the crash: {figure(first)}\n    a second one right after it: {figure(second)}")
+
+
+def saturated_rate(node: Node) -> float:
+    """The small commands that the machine accepts in a second, from two clients with 200 in each request."""
+    batch = '{"path":"-/apply","length":5}\nadd x\n' * 200
+
+    def send(_: int) -> int:
+        client = copy.copy(node)
+        client.connect()
+        return sum(client.post("batch", batch)[1].count(b'"status":200,"length"') for _ in range(50))
+
+    begun = time.perf_counter()
+    with ThreadPoolExecutor() as clients:
+        return sum(clients.map(send, range(2))) / (time.perf_counter() - begun)
+
+
+def round_ms(node: Node, calls: list[tuple[str, str]]) -> float:
+    """The mean time of some calls in a row, which may be refused."""
+    begun = time.perf_counter()
+    for path, body in calls * 100:
+        status, answer = node.post(path, body)
+        assert status == (422 if body == "refuse" else 200), answer
+    return (time.perf_counter() - begun) * 10
+
+
+def measure_calls(program: str) -> None:
+    command, query = ("apply", "add x"), ("query", "count")
+    rounds = {
+        "two commands": [command, command],
+        "a command and a refusal": [command, ("apply", "refuse")],
+        "a command and a query": [command, query],
+        "two queries": [query, query],
+    }
+    for state, size_mib in STATES.items():
+        with new_node(program) as node:
+            node.grow(size_mib)
+            node.save()
+            rates = sorted(saturated_rate(node) for _ in range(5))
+            print(f"{state}: {rates[2]:,.0f} commands a second ({rates[0]:,.0f} to {rates[4]:,.0f})")
+            node.save()
+            node.call_ms(*query)
+            for name, calls in rounds.items():
+                print(f"  {name}: {figure([round_ms(node, calls) for _ in range(5)])}")
 
 
 def measure_memory(program: str) -> None:
@@ -185,11 +228,6 @@ def measure_memory(program: str) -> None:
         print(f"  {commands} commands: {peaks}")
 
 
-def saving_s(node: Node) -> float:
-    """The processor time of snapshots, without that of their replay, which the standby instance has too."""
-    return node.thread_s("snapshotter") - node.thread_s("standby")
-
-
 def measure_snapshots(program: str) -> None:
     command = calibrated_command(program)
     print(f"One client sends commands of {COMMAND_MS} ms without a pause")
@@ -200,7 +238,7 @@ def measure_snapshots(program: str) -> None:
             snapshots = [node.newest_snapshot()]
             latencies = []
             begun = time.perf_counter()
-            used_s = saving_s(node)
+            used_s = node.thread_s("snapshotter")
             # The run begins and ends with a new snapshot, so that it has whole cycles of work and rest.
             while True:
                 latencies += [node.call_ms("apply", command) for _ in range(100)]
@@ -210,13 +248,13 @@ def measure_snapshots(program: str) -> None:
                     snapshots.append(newest)
                     if elapsed_s >= LOAD_S:
                         break
-            share = (saving_s(node) - used_s) / elapsed_s
+            share = (node.thread_s("snapshotter") - used_s) / elapsed_s
         print(f"  {state}: {len(snapshots) - 1} snapshots in {elapsed_s:.0f} s take {share:.1%} of a core")
         median, tail = (statistics.quantiles(latencies, n=1000)[rank] for rank in [499, 998])
         print(f"    latency: median {median:.1f} ms, 99.9 % {tail:.1f} ms, longest {max(latencies):,.1f} ms")
 
 
-PARTS = {"crash": measure_crashes, "memory": measure_memory, "snapshots": measure_snapshots}
+PARTS = {"calls": measure_calls, "crash": measure_crashes, "memory": measure_memory, "snapshots": measure_snapshots}
 
 if __name__ == "__main__":
     if len(sys.argv) < 2 or not set(sys.argv[2:]) <= set(PARTS):

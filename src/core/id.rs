@@ -204,6 +204,10 @@ impl ClusterVersion {
     /// instances.
     #[doc(hidden)]
     pub const PRISTINE: ClusterVersion = ClusterVersion(12);
+    /// From this one on, the host undoes a resident machine's refusals, its snapshots have an image of its
+    /// memory, and a machine's memory can be raised.
+    #[doc(hidden)]
+    pub const IMAGES: ClusterVersion = ClusterVersion(12);
     /// The oldest one at which a cluster runs: that of the previous release. Older data rises to it at the
     /// start, so only the rules for stored batches and records compare a version with an earlier one.
     #[doc(hidden)]

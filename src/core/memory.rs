@@ -23,7 +23,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use parking_lot::Mutex;
 
 pub use self::parts::{measure_parts, register_part};
-pub use self::room::{ChildMemory, Shortage, check_room, check_system_room, make_room};
+pub use self::room::{ChildMemory, FileMemory, Shortage, check_room, check_system_room, make_room};
 
 const MIB: usize = 1 << 20;
 

@@ -85,9 +85,9 @@ pub trait Stored {
     fn query(view: &View, store: &Store, request: &[u8]) -> Answer;
 }
 
-/// A machine that keeps its state in its own memory. It starts from its `Default`. The host cannot undo
-/// changes to memory, so a method that refuses must not have made any; [`TestHost`](crate::TestHost) checks
-/// this.
+/// A machine that keeps its state in its own memory. It starts from its `Default`. A node undoes the changes
+/// of a method that refuses. [`TestHost`](crate::TestHost) runs natively and cannot do that, so it panics
+/// instead.
 pub trait Resident: Default {
     /// Initializes the machine from its configuration. A refusal cancels the creation.
     fn created(&mut self, change: &Change, configuration: &[u8]) -> Answer {

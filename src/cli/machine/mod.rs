@@ -82,7 +82,8 @@ pub enum Machine {
             input_fuel: the work of one input, about one for each instruction\n\
             input_write_bytes: the most bytes of keys and values that one input writes\n\
             outbox_bytes: the most bytes of timers, messages and webhooks that wait or have failed\n\
-            delivery_attempts: the attempts after which a timer or webhook is kept as failed\n\n\
+            delivery_attempts: the attempts after which a timer or webhook is kept as failed\n\
+            memory_bytes: the most memory of an instance, which holds the state of a resident machine\n\n\
             Examples:\n  \
             statehouse machine set kv leases_max=5000 history_age=1h\n  \
             statehouse machine set kv history_bytes=64MiB session_window=default")]
@@ -467,6 +468,7 @@ pub fn machine_json(machine: &MachineInfo) -> Value {
             "state_hash": replica.hash.to_string(),
             "halted": replica.halted,
             "state_bytes": replica.state_bytes,
+            "memory_bytes": replica.memory_bytes,
             "rewinds": replica.rewinds,
             "fresh_instances": replica.fresh_instances,
         })
@@ -611,7 +613,9 @@ fn show(global: &Global, machine: &MachineInfo, names: &Names) -> anyhow::Result
     output::line(format_args!("created   {}", output::time(machine.created)))?;
     output::line(format_args!("group     {}", machine.group))?;
     output::line(format_args!("fuel      {} for each input", machine.input_fuel))?;
-    output::line(format_args!("memory    {} at most", HumanBytes(machine.memory_bytes_max)))?;
+    let taken = machine.replica.as_ref().and_then(|replica| replica.memory_bytes);
+    let taken = taken.map(|bytes| format!("{} taken, ", HumanBytes(bytes))).unwrap_or_default();
+    output::line(format_args!("memory    {taken}{} at most", HumanBytes(machine.memory_bytes_max)))?;
     output::line(format_args!("engine    {}", machine.engine))?;
     if let Some(bytes) = machine.replica.as_ref().and_then(|replica| replica.state_bytes) {
         output::line(format_args!("state     {}", HumanBytes(bytes)))?;

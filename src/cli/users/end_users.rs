@@ -15,6 +15,7 @@ use crate::cli::{Global, output};
 use crate::client::Client;
 use crate::error::Error;
 use crate::id::LogTime;
+use crate::messages::{MachineInfo, World};
 
 /// The most machines that are worked on at a time, and the failures after which no further machine is tried.
 const MACHINES_AT_A_TIME: usize = 16;
@@ -95,7 +96,9 @@ impl EndUserCommand {
                 anyhow::ensure!(is_confirmed, "nothing was erased: confirm on a terminal, or give --yes");
                 let request =
                     EraseRequest { user: name, drops_timers: drop_timers, ..EraseRequest::default() };
-                report(global, &erase(client, &request, machines).await?)
+                let erased = erase(client, &request, machines.clone()).await?;
+                warn_of_freed_memory(client, &machines).await?;
+                report(global, &erased)
             }
         }
     }
@@ -161,6 +164,19 @@ async fn erase_in(client: &Client, mut request: EraseRequest) -> Result<EraseRes
         }
         request.cursor = next;
     }
+}
+
+/// Names the resident machines among those `named`, or among all if none is.
+async fn warn_of_freed_memory(client: &Client, named: &[String]) -> anyhow::Result<()> {
+    for MachineInfo { name, world, module, .. } in client.machines().await? {
+        if world == World::Resident && (named.is_empty() || named.contains(&name)) {
+            output::notice(format_args!(
+                "warning: the freed memory of {name} may have the user's data: `statehouse machine upgrade \
+                 {name} --module {module}` keeps only what the machine saves"
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn report(global: &Global, erased: &Erased) -> anyhow::Result<()> {

@@ -197,7 +197,7 @@ impl MachineInfo {
         if self.world == World::Stored {
             all.idempotency_bytes = settings.idempotency_bytes.or(Some(STORED_BYTES_DEFAULT));
         }
-        Some(Settings { input_fuel: Some(self.input_fuel), ..all })
+        Some(Settings { input_fuel: Some(self.input_fuel), memory_bytes: Some(self.memory_bytes_max), ..all })
     }
 }
 
@@ -218,6 +218,8 @@ pub struct ReplicaInfo {
     pub halted: Option<String>,
     /// The size of the machine's state, if that has a limit.
     pub state_bytes: Option<u64>,
+    /// The memory that a resident machine has taken. Unknown until the node has applied an input.
+    pub memory_bytes: Option<u64>,
     /// How often the node has rewound an instance of a stored machine, since it opened the replica.
     pub rewinds: u64,
     /// How often it needed a fresh instance instead, by the reason.

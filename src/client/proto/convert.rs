@@ -254,6 +254,7 @@ impl From<ReplicaInfo> for v1::Replica {
             state_hash: replica.hash.to_string(),
             halted: replica.halted,
             state_bytes: replica.state_bytes,
+            memory_bytes: replica.memory_bytes,
             rewinds: replica.rewinds,
             fresh_instances: replica.fresh_instances.into_iter().collect(),
         }
@@ -281,6 +282,7 @@ impl TryFrom<v1::Replica> for ReplicaInfo {
             hash,
             halted: message.halted,
             state_bytes: message.state_bytes,
+            memory_bytes: message.memory_bytes,
             rewinds: message.rewinds,
             fresh_instances: message.fresh_instances.into_iter().collect(),
         })
@@ -329,6 +331,7 @@ impl From<Settings> for v1::MachineSettings {
             input_write_bytes: settings.input_write_bytes,
             outbox_bytes: settings.outbox_bytes,
             delivery_attempts: settings.delivery_attempts,
+            memory_bytes: settings.memory_bytes,
         }
     }
 }
@@ -351,6 +354,7 @@ impl From<v1::MachineSettings> for Settings {
             input_write_bytes: message.input_write_bytes,
             outbox_bytes: message.outbox_bytes,
             delivery_attempts: message.delivery_attempts,
+            memory_bytes: message.memory_bytes,
         }
     }
 }
@@ -515,6 +519,7 @@ mod tests {
                 hash: StateHash([7; 32]),
                 halted: Some("a flipped byte".into()),
                 state_bytes: Some(7),
+                memory_bytes: Some(1 << 16),
                 rewinds: 40,
                 fresh_instances: [("growth".into(), 2)].into(),
             }),

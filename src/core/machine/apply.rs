@@ -1,8 +1,8 @@
 //! Applies one batch: from (batch, guest, view of the state) to (outcomes, writes, events, revision, hash).
 //!
-//! Inputs run one by one, each with a savepoint. A refusal rolls its own input back. A trap makes the
-//! instance unusable: a resident machine is then rebuilt by [`resident`](super::resident), which skips the
-//! faulty input.
+//! Inputs run one by one, each with a savepoint. A refusal rolls its own input back. A refusal or a
+//! trap of a resident machine is undone in its memory too. Where that is impossible, a trap makes
+//! [`resident`](super::resident) rebuild the instance, and skip the faulty input.
 //!
 //! Each input of a stored machine begins pristine, unless [`isolation`](super::isolation) lets it share an
 //! instance. After a trap, a batch with shared instances runs again without sharing, so that only the faulty
@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use super::batch::{Act, AppliedState, Batch, Create, Operation, SequenceInfo, Upgrade};
 use super::chain;
-use super::guest::{Ending, Guest, Input, Instance};
+use super::guest::{Ending, Guest, GuestMemory, Input, Instance};
 use super::idempotency::field::KeyField;
 use super::idempotency::rows::OpenEntry;
 use super::input_records::{self, Cost, InputRun};
@@ -640,16 +640,35 @@ impl<'a> BatchRun<'a> {
         self.offset += 1;
         let code = *self.terms.failed.get(&offset)?;
         if self.is_resident() {
-            let (key, value) = failed_inputs::row(self.index, offset, code);
-            self.host_rows().0.put(Table::Head, key, Some(value));
+            self.note_failed(offset, code);
         }
         Some(code)
+    }
+
+    /// Lets replays of a resident machine skip an input.
+    fn note_failed(&mut self, offset: u32, code: HostCode) {
+        let (key, value) = failed_inputs::row(self.index, offset, code);
+        self.host_rows().0.put(Table::Head, key, Some(value));
+    }
+
+    /// The memory of a resident machine, if the host can undo an input in it.
+    fn guest_memory(&mut self) -> Option<&mut dyn GuestMemory> {
+        match &mut self.runner {
+            Runner::Resident { instance } => instance.memory(),
+            Runner::Stored { .. } => None,
+        }
     }
 
     fn run_input(&mut self, offset: u32, input: &Input) -> Result<Outcome, Abort> {
         let context =
             Context { index: self.index.0, offset, time: self.time_ms, revision: self.revision.next().0 };
+        // A failed creation or upgrade gives up its instance anyway.
+        let is_undoable = matches!(input, Input::Command(_) | Input::LeaseEnded { .. })
+            && self.guest_memory().map(|memory| memory.savepoint()).transpose()?.is_some();
         let (ending, overflowed) = self.separated_call(context, input)?;
+        if is_undoable && matches!(ending, Ending::Refused(_)) && self.version >= ClusterVersion::IMAGES {
+            self.guest_memory().map(|memory| memory.undo()).transpose()?;
+        }
         let call_state = self.call_state.as_mut().expect("the call state is back after every call");
         self.notes.extend(call_state.take_log_lines().into_iter().map(|line| Note::Line(offset, line)));
         match ending {
@@ -680,6 +699,7 @@ impl<'a> BatchRun<'a> {
             Ending::Exhausted(why) if self.terms.agreed || matches!(self.runner, Runner::Resident { .. }) => {
                 self.overran(offset, Overrun { code: HostCode::Exhausted, why })
             }
+            Ending::Trapped(why) if is_undoable => self.undo_trap(offset, why),
             Ending::Trapped(why) => self.ended(offset, HostCode::Trapped, why),
             Ending::Exhausted(why) => self.ended(offset, HostCode::Exhausted, why),
             Ending::Fault(fault) => Err(fault.into()),
@@ -740,7 +760,7 @@ impl<'a> BatchRun<'a> {
     }
 
     /// Undoes an input that the guest accepted, and drops the instance that may remember it. Only stored
-    /// machines have such limits, because the memory of a resident one cannot be rolled back.
+    /// machines have such limits.
     fn undo(&mut self, code: HostCode) -> Outcome {
         self.call_state().rollback();
         if self.version >= ClusterVersion::FRESH_AFTER_UNDO {
@@ -798,6 +818,15 @@ impl<'a> BatchRun<'a> {
             return Err(Abort::Again);
         }
         Err(Abort::Stop(BatchError::Overran { offset, overrun }))
+    }
+
+    /// Gives a resident machine's trap the same effects as skipping the input.
+    fn undo_trap(&mut self, offset: u32, why: String) -> Result<Outcome, Abort> {
+        self.call_state().rollback();
+        self.guest_memory().map(|memory| memory.undo()).transpose()?;
+        self.note_failed(offset, HostCode::Trapped);
+        self.notes.push(Note::Ended(offset, why));
+        Ok(Outcome::Host(HostCode::Trapped))
     }
 
     /// Rolls back an input that the host ended. The instance is dead.

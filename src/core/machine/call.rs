@@ -19,7 +19,7 @@ use crate::machine::guest::QueryView;
 use crate::machine::isolation::{ISOLATION_ROW, InstanceRule};
 use crate::machine::lease::{self, Lease, LeaseCounts};
 use crate::machine::observation::{Observation, QUESTION_PREFIX};
-use crate::machine::outbox::{Entry, Lineage, Origin, Siblings};
+use crate::machine::outbox::{Lineage, Origin, Siblings};
 use crate::machine::outcome::Context;
 use crate::machine::overlay::{Overlay, Write};
 use crate::machine::principal::Principal;
@@ -169,6 +169,8 @@ struct CallData {
     outbox_bytes_max: u64,
     /// The fuel for an input, if the machine's settings have any.
     input_fuel: Option<u64>,
+    /// The limit on memory, if the machine's settings have one.
+    memory_bytes: Option<u64>,
     /// The start of the leader's term, which can extend leases.
     term_began_ms: u64,
     history_first: Revision,
@@ -278,6 +280,7 @@ impl CallState {
             write_bytes_max: in_force.input_write_bytes as usize,
             outbox_bytes_max: in_force.outbox_bytes,
             input_fuel: applied_state.settings.input_fuel,
+            memory_bytes: applied_state.settings.memory_bytes,
             term_began_ms: applied_state.term_began.0,
             history_first: applied_state.history_first,
             user: String::new(),
@@ -433,6 +436,18 @@ impl CallState {
         self.0.write_bytes_max = in_force.input_write_bytes as usize;
         self.0.outbox_bytes_max = in_force.outbox_bytes;
         self.0.input_fuel = settings.input_fuel;
+        self.0.memory_bytes = settings.memory_bytes;
+    }
+
+    /// The same for a machine with these settings.
+    pub(super) fn with_limits(mut self, settings: &Settings) -> CallState {
+        self.set_limits(settings);
+        self
+    }
+
+    /// The limit on memory, if the machine's settings raise the one that it was created with.
+    pub fn memory_bytes(&self) -> Option<u64> {
+        self.0.memory_bytes
     }
 
     /// The fuel for an input, if the machine's settings replace the fuel that it was created with.
@@ -774,15 +789,14 @@ impl CallState {
         self.0.lineage = lineage;
     }
 
-    /// The lineage of the next entry that the current call adds to the outbox; empty if there is none.
-    pub(super) fn next_lineage(&mut self, entry: &Entry) -> Result<Bytes, Fault> {
-        let Some(lineage) = self.0.lineage else { return Ok(Bytes::new()) };
+    /// The lineage of the current call and its entries so far, if new entries get one.
+    pub(super) fn lineage(&mut self) -> Result<Option<(Lineage, &mut Siblings)>, Fault> {
+        let Some(lineage) = self.0.lineage else { return Ok(None) };
         // Only a secret seed tells the keys of this machine from those of another cluster's.
         if self.0.version < ClusterVersion::LINEAGES || self.random_key(RandomKey::default)?.is_none() {
-            return Ok(Bytes::new());
+            return Ok(None);
         }
-
-        Ok(lineage.of_entry(entry, &mut self.0.siblings))
+        Ok(Some((lineage, &mut self.0.siblings)))
     }
 
     pub(super) fn time_ms(&self) -> u64 {

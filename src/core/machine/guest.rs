@@ -57,6 +57,18 @@ pub enum Input {
     },
 }
 
+impl Input {
+    /// The size of its data.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Input::Created(bytes) | Input::Command(bytes) | Input::Upgraded { argument: bytes, .. } => {
+                bytes.len()
+            }
+            Input::LeaseEnded { keys, .. } => keys.iter().map(Vec::len).sum(),
+        }
+    }
+}
+
 /// The state that a query reads: the one after the batch at `index`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueryView {
@@ -164,7 +176,7 @@ pub trait Guest: Send {
 }
 
 /// One instance of a component. After `Trapped`, `Exhausted` or `Fault` it is dead: it must not be called
-/// again.
+/// again, unless the call is [undone](GuestMemory::undo).
 pub trait Instance: Send {
     /// Applies one input, with a budget of its own. The returned call state has the guest's changes.
     fn apply(&mut self, call_state: CallState, context: Context, input: &Input) -> (CallState, Ending);
@@ -194,4 +206,36 @@ pub trait Instance: Send {
     /// For resident machines: restores the state from the source of the call state. `Answer` is empty on
     /// success.
     fn restore(&mut self, call_state: CallState) -> (CallState, Ending);
+
+    /// For resident machines: the instance's memory, unless it has state that the host cannot reach. That
+    /// depends only on the component.
+    fn memory(&mut self) -> Option<&mut dyn GuestMemory> {
+        None
+    }
+}
+
+/// The key and the content of one part of an image.
+pub type ImagePart = (Vec<u8>, Bytes);
+
+/// Takes the parts of an image, in the order of their keys. No key is empty.
+pub type ImageSink<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), Fault> + 'a;
+
+/// All that an instance keeps between calls. After an error, the instance must be dropped.
+pub trait GuestMemory {
+    /// The size of its linear memories.
+    fn size_bytes(&self) -> u64;
+
+    /// Sets the point to which an undo returns. This is cheap, and the undo may not be.
+    fn savepoint(&mut self) -> Result<(), Fault>;
+
+    /// Sets a savepoint for a call that will be undone.
+    fn checkpoint(&mut self) -> Result<(), Fault>;
+
+    /// Returns to the last savepoint, also after a trap.
+    fn undo(&mut self) -> Result<(), Fault>;
+
+    fn write_image(&mut self, sink: &mut ImageSink) -> Result<(), Fault>;
+
+    /// Gives a fresh instance of the same component the memory of an image.
+    fn read_image(&mut self, parts: &mut dyn Iterator<Item = ImagePart>) -> Result<(), Fault>;
 }

@@ -74,6 +74,8 @@ prefixes! { IN_HEAD:
     REPLACING = b"replacing";
     HALTED = b"halted";
     HOLES = b"holes";
+    /// Only in snapshots.
+    IMAGE = b"image/";
 }
 
 /// The rows of `Table::Leases` that begin with this byte are those that no rollback of the state changes.

@@ -1,21 +1,23 @@
 //! Applies the batches of a resident machine to its instance, which it rebuilds from a snapshot and the log.
 //!
-//! The instance that applies batches receives inputs and nothing else. If it dies at an input, it is rebuilt:
-//! a fresh instance restores the last snapshot and replays the log up to the machine's index, skipping inputs
-//! that are known to fail. A trap happens on every replica, so each one marks the input as failed by itself.
-//! Running out of fuel or stack may not, and needs the leader's decision in the log
-//! ([`verdicts`](super::verdicts)).
+//! The instance that applies batches receives inputs and nothing else. The host undoes a refusal or a trap in
+//! its memory. If the instance dies all the same, it is rebuilt: a fresh instance takes the last snapshot and
+//! replays the log up to the machine's index, skipping inputs that are known to fail. A trap happens on every
+//! replica, so each one marks the input as failed by itself. Running out of fuel or stack may not, and needs
+//! the leader's decision in the log ([`verdicts`](super::verdicts)).
 //!
 //! At an upgrade the present component saves the state; the new one restores it and then receives the upgrade
-//! as an input. If it refuses, a fresh instance of the present component restores the same bytes. So all
-//! replicas continue with an instance that was created at this index. A rollback does the same without the
-//! input, or restores the bytes that were saved for the upgrade.
+//! as an input. If it refuses, the present instance goes on. Where the host cannot undo `save`, and before
+//! cluster version 12, a fresh instance of the present component restores the same bytes instead. A rollback
+//! does the same without the input, or restores the bytes that were saved for the upgrade.
 //!
 //! # Layout
 //! - `replay`: rebuilds an instance, and lets it follow the log; `reader`: the instance for queries
+//! - `image`: the rows of a snapshot that hold the instance's memory
 //! - `proof`: tests whether a snapshot can be restored; `upgrade`: hands a state to another component
 //! - `stand_ins`: lets a corrected module run in place of one that cannot save or restore
 
+pub mod image;
 mod proof;
 mod reader;
 mod replay;
@@ -29,12 +31,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use self::image::Image;
 pub use self::proof::{Probes, RoundTrip};
 pub use self::reader::Reader;
 pub use self::replay::Replayed;
 pub use self::sink::Sink;
 pub use self::stand_ins::Replacement;
 use self::stand_ins::StandIns;
+use self::upgrade::StateTransfer;
 use super::apply::{self, Applied, BatchError, Note};
 use super::batch::{AppliedState, Batch, Operation};
 use super::guest::{Components, Ending, Instance, Nobody, Unready};
@@ -54,6 +58,8 @@ pub struct Saved {
     pub rows: MemoryView,
     /// The state as the guest saved it.
     pub state: Box<dyn Read + Send>,
+    /// The guest's memory; empty if the snapshot lacks it.
+    pub image: Image,
 }
 
 /// The snapshot and the log from which an instance is rebuilt. `node` implements it.
@@ -83,11 +89,6 @@ pub trait History {
     /// The committed replacements that no snapshot covers, also those that are not applied yet.
     fn stand_ins(&self) -> Result<BTreeMap<Index, Replacement>, Fault> {
         Ok(BTreeMap::new())
-    }
-
-    /// Takes an instance that has followed the log, and spares a rebuild most of its replay.
-    fn take_standby(&self) -> Option<Replayed> {
-        None
     }
 }
 
@@ -235,6 +236,11 @@ impl Resident {
         self.plans.fail(index, offset, code);
     }
 
+    /// The size of the instance's memory, if there is an instance and the host can reach it.
+    pub fn memory_bytes(&mut self) -> Option<u64> {
+        Some(self.instance.as_mut()?.memory()?.size_bytes())
+    }
+
     /// The plans of the batches that are not applied yet.
     pub fn plans(&mut self) -> &mut Plans {
         &mut self.plans
@@ -295,7 +301,11 @@ impl Resident {
         settled: &FailedInputs,
     ) -> Result<(Applied, Box<dyn Instance>), BatchFailure> {
         let InstanceAt { mut instance, applied_state, budget } = at;
-        let agreed = batch.has_agreed_endings();
+        let transfer = StateTransfer {
+            view: view.clone(),
+            settings: applied_state.settings,
+            agreed: batch.has_agreed_endings(),
+        };
         let rollback = batch.operations.first().and_then(Operation::rollback);
         let is_due = match rollback {
             Some(rollback) => rollback.is_due(&*view, batch.time_ms.max(applied_state.time.0))?,
@@ -306,14 +316,17 @@ impl Resident {
             // The instance is one of the corrected module already.
             (Some(_), _) if batch.replacement().is_some() => {}
             (Some(present), Some(next)) if is_due && !settled.contains_key(&0) => {
-                state = match rollback.is_some_and(|rollback| rollback.with_state) {
-                    true => memory::read(&*view)?,
-                    false => upgrade::save(instance.as_mut(), view.clone(), agreed)?,
-                };
-                drop(instance);
+                let mut untouched = None;
+                if rollback.is_some_and(|rollback| rollback.with_state) {
+                    state = memory::read(&*view)?;
+                    drop(instance);
+                } else {
+                    (state, untouched) =
+                        transfer.save(instance, batch.version >= ClusterVersion::IMAGES.0)?;
+                }
                 instance = self.made(next, index, budget)?;
-                upgrade::restore(instance.as_mut(), &state, view.clone(), agreed)?;
-                former = Some(present);
+                transfer.restore(instance.as_mut(), &state)?;
+                former = Some((present, untouched));
             }
             // The machine does not exist yet: this batch may create its first instance.
             (None, _) => {
@@ -328,14 +341,17 @@ impl Resident {
             apply::resident(applied_state, index, batch, view.clone(), instance.as_mut(), settled)?;
         memory::update(&mut applied.writes, &*view, &state)?;
         // Only an upgrade fails here: a rollback that is due has no input that could.
-        if let Some(former) = former
+        if let Some((former, untouched)) = former
             && !matches!(applied.outcomes[..], [OutcomeAt { outcome: Outcome::Ok(_), .. }])
         {
+            if let Some(untouched) = untouched {
+                return Ok((applied, untouched));
+            }
             if batch.version >= ClusterVersion::STAND_INS.0 {
                 self.check_way_back(applied_state, &state, budget)?;
             }
             instance = self.made(former, index, budget)?;
-            upgrade::go_back(instance.as_mut(), &state, view)?;
+            transfer.go_back(instance.as_mut(), &state)?;
         }
         Ok((applied, instance))
     }

@@ -20,7 +20,9 @@ use crate::error::Fault;
 use crate::id::Digest;
 use crate::machine::call::{CallError, CallState, LeaseFailure, LogLevel};
 use crate::machine::event::EventKind;
-use crate::machine::guest::{Components, Ending, Guest, Input, Instance, QueryView, Unready};
+use crate::machine::guest::{
+    Components, Ending, Guest, GuestMemory, ImagePart, ImageSink, Input, Instance, QueryView, Unready,
+};
 use crate::machine::indexing;
 use crate::machine::outbox::{Kind, Origin, Receipt};
 use crate::machine::outcome::{Context, Refusal};
@@ -39,6 +41,8 @@ pub struct ScriptedGuest {
     pub instances: Arc<AtomicU32>,
     /// The memory of the instance that applied the last input.
     pub memory: Arc<Mutex<Memory>>,
+    /// Whether the host can reach the memory of its instances.
+    pub has_images: bool,
 }
 
 /// All components of a scripted machine are the same program, with different digests.
@@ -57,7 +61,8 @@ pub const ABSENT: Digest = Digest([0xab; 32]);
 impl Guest for ScriptedGuest {
     fn instance(&mut self) -> Result<Box<dyn Instance>, Fault> {
         self.instances.fetch_add(1, Ordering::Relaxed);
-        let instance = ScriptedInstance { shown: self.memory.clone(), factor: 1, ..Default::default() };
+        let (shown, has_images) = (self.memory.clone(), self.has_images);
+        let instance = ScriptedInstance { shown, has_images, factor: 1, ..Default::default() };
         instance.show();
         Ok(Box::new(instance))
     }
@@ -71,6 +76,40 @@ struct ScriptedInstance {
     factor: u32,
     restored: bool,
     dead: bool,
+    has_images: bool,
+    /// The memory and the number of calls.
+    savepoint: (Memory, u32),
+}
+
+impl GuestMemory for ScriptedInstance {
+    fn size_bytes(&self) -> u64 {
+        self.text().len() as u64
+    }
+
+    fn savepoint(&mut self) -> Result<(), Fault> {
+        self.savepoint = (self.memory.clone(), self.calls);
+        Ok(())
+    }
+
+    fn checkpoint(&mut self) -> Result<(), Fault> {
+        self.savepoint()
+    }
+
+    fn undo(&mut self) -> Result<(), Fault> {
+        (self.memory, self.calls) = self.savepoint.clone();
+        self.dead = false;
+        self.show();
+        Ok(())
+    }
+
+    fn write_image(&mut self, sink: &mut ImageSink) -> Result<(), Fault> {
+        self.memory.iter().try_for_each(|(key, value)| sink(key.as_bytes(), value.as_bytes()))
+    }
+
+    fn read_image(&mut self, parts: &mut dyn Iterator<Item = ImagePart>) -> Result<(), Fault> {
+        self.memory = parts.map(|(key, value)| (text_of(&key), text_of(&value))).collect();
+        Ok(())
+    }
 }
 
 impl From<CallError> for Ending {
@@ -142,6 +181,10 @@ impl Instance for ScriptedInstance {
         let actions = self.actions(&call_state, "on-restore").unwrap_or_default();
         let ending = self.run(&mut call_state, Context::default(), &actions);
         (call_state, ending)
+    }
+
+    fn memory(&mut self) -> Option<&mut dyn GuestMemory> {
+        if self.has_images { Some(self) } else { None }
     }
 }
 

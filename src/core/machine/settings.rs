@@ -62,10 +62,14 @@ pub struct Settings {
     /// The attempts after which a timer, reply or webhook is kept as failed. From cluster version 8 on.
     #[prost(uint64, optional, tag = "15")]
     pub delivery_attempts: Option<u64>,
+    /// The most memory of an instance, if that is more than the machine was created with. From cluster
+    /// version 12 on.
+    #[prost(uint64, optional, tag = "16")]
+    pub memory_bytes: Option<u64>,
 }
 
-/// The effective settings of a machine, with defaults for those that are not set. The fuel is not among them,
-/// because each machine has its own default.
+/// The effective settings of a machine, with defaults for those that are not set. The fuel and the memory are
+/// not among them, because each machine has its own defaults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InForce {
     /// The most leases that may be live at the same time.
@@ -129,6 +133,9 @@ pub const DEFAULTS: InForce = InForce {
 /// The fuel for one input of a machine that was created on a node with default settings.
 pub const INPUT_FUEL_DEFAULT: u64 = 1_000_000_000;
 
+/// The memory of such a machine.
+pub const MEMORY_BYTES_DEFAULT: u64 = 256 << 20;
+
 /// The largest session window. One acknowledgement deletes up to this many rows.
 pub const SESSION_WINDOW_MAX: u64 = 4_096;
 
@@ -176,6 +183,7 @@ impl Settings {
             input_write_bytes: settle(self.input_write_bytes, change.input_write_bytes),
             outbox_bytes: settle(self.outbox_bytes, change.outbox_bytes),
             delivery_attempts: settle(self.delivery_attempts, change.delivery_attempts),
+            memory_bytes: settle(self.memory_bytes, change.memory_bytes),
         }
     }
 }
@@ -301,7 +309,7 @@ impl Setting {
     ];
 
     /// The settings that follow those of [`ALL`](Setting::ALL).
-    const LATER: [Setting; 6] = [
+    const LATER: [Setting; 7] = [
         Setting {
             name: "idempotency_ttl",
             unit: Unit::Milliseconds,
@@ -336,7 +344,18 @@ impl Setting {
             place: |settings| &mut settings.delivery_attempts,
             in_force: |settings| settings.in_force().delivery_attempts,
         },
+        Setting::MEMORY_BYTES,
     ];
+
+    /// The most memory of an instance, in the range of `guests.memory_bytes_max`.
+    pub const MEMORY_BYTES: Setting = Setting {
+        name: "memory_bytes",
+        unit: Unit::Bytes,
+        min: 1 << 20,
+        max: 4 << 30,
+        place: |settings| &mut settings.memory_bytes,
+        in_force: |settings| settings.memory_bytes.unwrap_or(MEMORY_BYTES_DEFAULT),
+    };
 
     /// The fuel for one input, in the range of `guests.input_fuel`.
     pub const INPUT_FUEL: Setting = Setting {
@@ -388,8 +407,8 @@ impl Setting {
         *(self.place)(settings) = Some(value);
     }
 
-    /// Its effective value with these settings. If `input_fuel` is not set, this is the default of nodes; the
-    /// description of a machine has the fuel that it was created with.
+    /// Its effective value with these settings. For an `input_fuel` or `memory_bytes` that is not set, this
+    /// is the default of nodes; the description of a machine has the value that it was created with.
     pub fn in_force(&self, settings: &Settings) -> u64 {
         (self.in_force)(settings)
     }

@@ -13,14 +13,15 @@ use super::{HALVINGS_MAX, MIB, budget_bytes, set_halvings, system};
 const FULL_PERCENT: usize = 90;
 
 static CHILDREN_BYTES: AtomicUsize = AtomicUsize::new(0);
+static MEMORY_FILES_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 pub(super) fn children_bytes() -> usize {
     CHILDREN_BYTES.load(Ordering::Relaxed)
 }
 
-/// The memory of this process and its children.
+/// The memory of this process, its files in memory, and its children.
 pub(super) fn used_bytes() -> Option<usize> {
-    Some(system::used_bytes("self")? + children_bytes())
+    Some(system::used_bytes("self")? + MEMORY_FILES_BYTES.load(Ordering::Relaxed) + children_bytes())
 }
 
 /// The budget has no room for some work.
@@ -93,5 +94,23 @@ impl ChildMemory {
 impl Drop for ChildMemory {
     fn drop(&mut self) {
         CHILDREN_BYTES.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// Counts a file in memory against the budget, until it is dropped. The kernel lists its pages as those of
+/// any file, but cannot drop them.
+#[derive(Default)]
+pub struct FileMemory(usize);
+
+impl FileMemory {
+    pub fn set(&mut self, bytes: usize) {
+        let former = std::mem::replace(&mut self.0, bytes);
+        MEMORY_FILES_BYTES.fetch_add(bytes.wrapping_sub(former), Ordering::Relaxed);
+    }
+}
+
+impl Drop for FileMemory {
+    fn drop(&mut self) {
+        self.set(0);
     }
 }

@@ -24,7 +24,7 @@ use crate::machine::failed_inputs;
 use crate::machine::guest::{Components, Ending, Guest, QueryView, Unready, World};
 use crate::machine::isolation::{ISOLATION_ROW, InstanceRule};
 use crate::machine::lease::{self, Lease};
-use crate::machine::outcome::{HostCode, Outcome, OutcomeAt, Refusal};
+use crate::machine::outcome::{Outcome, OutcomeAt, Refusal};
 use crate::machine::resident::{Halt, Reader, Resident, RoundTrip, Sink};
 use crate::machine::stored::Stored;
 use crate::machine::view::{MemoryView, Table, View};
@@ -262,11 +262,7 @@ impl Host {
     pub fn submit(&mut self, operations: Vec<Operation>) -> Result<Done, Error> {
         let index = self.applied_state.index.next();
         let begins_term = self.applied_state.index == Index(0);
-        let version = match self.world {
-            World::Stored => ClusterVersion::NEWEST.0,
-            // Later versions would leave an overflow of the stack to a leader's decision.
-            World::Resident => 0,
-        };
+        let version = ClusterVersion::NEWEST.0;
         let batch = Batch { time_ms: self.now_ms, operations, begins_term, version };
         let Applied { outcomes, writes, head: applied_state, notes, .. } = self.run(index, &batch)?;
         let mut events = Vec::new();
@@ -302,8 +298,7 @@ impl Host {
             Behavior::Resident(pair) => pair.as_mut(),
         };
         let past = Past { journal: &self.journal, rows: &*self.rows };
-        past.apply(resident, (&self.applied_state, view), (index, batch), |_, _| HostCode::Exhausted)
-            .map_err(halted)
+        past.apply(resident, (&self.applied_state, view), (index, batch)).map_err(halted)
     }
 
     /// Runs a query, without moving the clock.

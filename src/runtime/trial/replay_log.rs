@@ -12,7 +12,7 @@ use crate::id::Index;
 use crate::machine::apply::Applied;
 use crate::machine::batch::{AppliedState, Batch};
 use crate::machine::failed_inputs::{self, FailedInputs};
-use crate::machine::outcome::HostCode;
+use crate::machine::resident::image::Image;
 use crate::machine::resident::{Halt, History, Resident, Saved};
 use crate::machine::view::{Direction, MemoryView, Span, Table, View};
 
@@ -59,13 +59,12 @@ pub struct Past<'a> {
 }
 
 impl Past<'_> {
-    /// Applies a batch. On a node the leader decides about an exhausted input, and here `verdict` does.
+    /// Applies a batch. An input that runs out of fuel or stack fails, without a second attempt.
     pub fn apply(
         &self,
         resident: &mut Resident,
         (applied_state, view): (&AppliedState, Arc<dyn View>),
         (index, batch): (Index, &Batch),
-        verdict: impl Fn(&mut Resident, u32) -> HostCode,
     ) -> Result<Applied, Halt> {
         loop {
             match resident.apply(applied_state, index, batch, view.clone(), self) {
@@ -74,7 +73,7 @@ impl Past<'_> {
                     return Ok(applied);
                 }
                 Err(Halt::NeedsVerdict { offset }) => {
-                    let code = verdict(resident, offset);
+                    let code = resident.plans().code_of(index, offset);
                     resident.settle(index, offset, code);
                 }
                 Err(halt) => return Err(halt),
@@ -91,7 +90,8 @@ impl History for Past<'_> {
             rows.put(Table::Leases, key.to_vec(), Some(Bytes::copy_from_slice(value)));
             ControlFlow::Continue(())
         })?;
-        Ok(Some(Saved { head: start.applied_state, rows, state: Box::new(Cursor::new(start.state.clone())) }))
+        let state = Box::new(Cursor::new(start.state.clone()));
+        Ok(Some(Saved { head: start.applied_state, rows, state, image: Image::default() }))
     }
 
     fn batches(&self, after: Index, up_to: Index) -> Result<Vec<(Index, Batch)>, Fault> {

@@ -99,7 +99,7 @@ pub(super) enum WitStatus {
 }
 
 /// `messages.outcome`.
-#[derive(ComponentType, Lower)]
+#[derive(Clone, ComponentType, Lower)]
 #[component(record)]
 pub(super) struct WitOutcome {
     pub id: u64,

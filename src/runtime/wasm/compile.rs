@@ -30,7 +30,7 @@ use wit_component::ComponentEncoder;
 pub use self::cache::CodeCache;
 pub use self::local::LocalCompiler;
 use super::engine::{self, Codegen};
-use super::rewind::rewindable;
+use super::rewind::rewindable::{rewindable, with_images};
 use super::{binary, heap};
 use crate::memory::{self, ChildMemory, Shortage};
 use crate::priority;
@@ -189,14 +189,15 @@ fn precompile(component: &[u8], codegen: Codegen) -> Result<Vec<u8>, CompileErro
         false if codegen == Codegen::Optimised => {
             engine.precompile_component(&heap::marked(&rewindable(component)))
         }
-        false => engine.precompile_component(&heap::marked(component)),
+        false => engine.precompile_component(&heap::marked(&with_images(component))),
     };
     compiled.map_err(|e| refused(format!("{e:#}")))
 }
 
 fn precompile_draft(component: &[u8]) -> Result<Vec<u8>, CompileError> {
     let engine = engine::draft_compiler().map_err(|e| CompileError::Refused(e.to_string()))?;
-    let component = binary::with_mark(component, engine::DRAFT_MARK);
+    let component = with_images(component);
+    let component = binary::with_mark(&component, engine::DRAFT_MARK);
     engine
         .precompile_component(&heap::marked(&component))
         .map_err(|e| CompileError::Refused(format!("{e:#}")))

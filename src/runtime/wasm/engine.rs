@@ -22,6 +22,7 @@ use super::limits::{self, InstancePermit, Memories};
 use super::{heap, rewind};
 use crate::error::Fault;
 use crate::limit::{Limit, Permit};
+use crate::machine::settings::MEMORY_BYTES_DEFAULT;
 use crate::memory::{self, Share};
 
 /// The version of wasmtime that `Cargo.toml` pins. A test compares the two.
@@ -29,7 +30,7 @@ pub const WASMTIME_VERSION: &str = "48.0.12";
 
 /// Names the exports that the compiler adds to components. Change it with them, so that nodes and caches
 /// compile their components again.
-pub(super) const ADDITIONS: &str = "rewinding";
+pub(super) const ADDITIONS: &str = "rewinding, images";
 
 /// Stack of one call into a guest, in bytes. The calling thread needs about as much again for the host: 2 MiB
 /// in total, which is Rust's default.
@@ -157,7 +158,7 @@ pub struct EngineSettings {
 impl Default for EngineSettings {
     fn default() -> EngineSettings {
         EngineSettings {
-            memory_bytes_max: 256 << 20,
+            memory_bytes_max: MEMORY_BYTES_DEFAULT as usize,
             instances_max: 4_096,
             query_instances_max: 1_024,
             rewinds: true,
@@ -201,7 +202,7 @@ struct EngineState {
     fingerprint: String,
     codegen: Codegen,
     stack_factor: u32,
-    /// Engines with larger stacks, by their factor. Created when first needed.
+    /// Engines without a pool, by the factor of their stacks. Created when first needed.
     larger: Mutex<BTreeMap<u32, Engine>>,
     /// Limits on idle instances, which only save time: those created ahead of the next batch, and warm ones
     /// for queries.
@@ -209,8 +210,9 @@ struct EngineState {
     warm: limits::InstanceLimit,
     warm_bytes: Limit,
     prepared_bytes: Limit,
-    /// Whether its instances can be rewound: they are in the pool, and the computer has passed the test.
-    rewinds: bool,
+    is_pooled: bool,
+    /// Whether the kernel lists the pages that its instances write, and the settings let it use those lists.
+    lists_writes: bool,
     /// Whether all calls must end as soon as possible. Shared with the engines with larger stacks.
     interrupted: Arc<AtomicBool>,
     ticker: Ticker,
@@ -226,7 +228,7 @@ impl Engine {
     /// Like [`new`](Engine::new), for either kind of code. Engines of different kinds have different
     /// fingerprints.
     pub fn of(settings: EngineSettings, codegen: Codegen) -> Result<Engine, Fault> {
-        Engine::create(settings, codegen, 1, Arc::default())
+        Engine::create(settings, codegen, (1, codegen == Codegen::Optimised), Arc::default())
     }
 
     /// An engine for the same code whose calls have `factor` times the usual stack, up to a limit. For inputs
@@ -240,8 +242,13 @@ impl Engine {
         self.with_stack_factor(DRAFT_STACK_FACTOR)
     }
 
+    /// An engine for the same code whose memories may be mapped anew, which a pool would not notice.
+    pub(super) fn without_pool(&self) -> Result<Engine, Fault> {
+        self.with_stack_factor(self.shared.stack_factor)
+    }
+
     fn with_stack_factor(&self, factor: u32) -> Result<Engine, Fault> {
-        if factor == self.shared.stack_factor {
+        if factor == self.shared.stack_factor && !self.shared.is_pooled {
             return Ok(self.clone());
         }
         let mut larger = self.shared.larger.lock();
@@ -249,7 +256,7 @@ impl Engine {
             return Ok(engine.clone());
         }
         let EngineState { settings, codegen, interrupted, .. } = &*self.shared;
-        let engine = Engine::create(*settings, *codegen, factor, interrupted.clone())?;
+        let engine = Engine::create(*settings, *codegen, (factor, false), interrupted.clone())?;
         larger.insert(factor, engine.clone());
         Ok(engine)
     }
@@ -257,7 +264,7 @@ impl Engine {
     fn create(
         settings: EngineSettings,
         codegen: Codegen,
-        stack_factor: u32,
+        (stack_factor, is_pooled): (u32, bool),
         interrupted: Arc<AtomicBool>,
     ) -> Result<Engine, Fault> {
         settings.check()?;
@@ -269,7 +276,6 @@ impl Engine {
             true => KEPT_BYTES_MAX,
             false => KEPT_BYTES_MAX_WITHOUT_SCAN,
         };
-        let is_pooled = codegen == Codegen::Optimised && stack_factor == 1;
         config.allocation_strategy(if is_pooled {
             InstanceAllocationStrategy::Pooling(pool(&settings, kept_bytes_max))
         } else {
@@ -301,7 +307,8 @@ impl Engine {
                 warm: limits::InstanceLimit::new(settings.query_instances_max),
                 warm_bytes: Limit::new(Share::IdleInstances.planned_bytes()),
                 prepared_bytes: Limit::new(Share::PreparedInstances.planned_bytes()),
-                rewinds: is_pooled && settings.rewinds && rewind::reveals_writes(),
+                is_pooled,
+                lists_writes: codegen == Codegen::Optimised && settings.rewinds && rewind::reveals_writes(),
                 interrupted,
                 ticker,
             }),
@@ -362,7 +369,12 @@ impl Engine {
     }
 
     pub(super) fn rewinds(&self) -> bool {
-        self.shared.rewinds
+        self.shared.lists_writes && self.shared.is_pooled
+    }
+
+    /// Whether checkpoints share their pages with the memories of its instances.
+    pub(super) fn maps_memories(&self) -> bool {
+        self.shared.lists_writes && !self.shared.is_pooled
     }
 
     pub(super) fn wasmtime(&self) -> &wasmtime::Engine {

@@ -136,15 +136,13 @@ pub fn link_snapshot_stream(linker: &mut Linker<Data>) -> Result<()> {
 }
 
 /// Charges fuel for a call with `bytes` of arguments, then makes it. An error of the call state is a trap.
-fn call<R>(
+fn call<R: Clone + Send + 'static>(
     caller: &mut Caller,
     bytes: usize,
     function: impl FnOnce(&mut CallState) -> Result<R, CallError>,
 ) -> Result<R> {
     charge_call(caller, bytes)?;
-    let data = caller.data_mut();
-    let result = function(data.call_state()?);
-    data.trap(result)
+    caller.data_mut().ask(function)
 }
 
 fn get(mut caller: Caller, key: &WasmList<u8>) -> Result<(Option<Vec<u8>>,)> {
@@ -200,6 +198,9 @@ fn link_events(linker: &mut Linker<Data>) -> Result<()> {
             WitEventKind::Delete => EventKind::Delete,
         };
         charge_call(&mut caller, key.len() + value.len())?;
+        if caller.data().tape.is_playing() {
+            return Ok(());
+        }
         // The call state leaves the store, so that the event can be read in place, in the guest's memory.
         let Some(mut state) = caller.data_mut().call_state.take() else {
             return caller.data_mut().call_state().map(|_| ());
@@ -266,9 +267,13 @@ fn link_profile(linker: &mut Linker<Data>) -> Result<()> {
 }
 
 /// Reads a part of the call's sender.
-fn of_principal<R>(data: &mut Data, read: impl FnOnce(Principal) -> R) -> Result<R> {
-    let part = data.call_state()?.ask_for_user().map(read);
-    data.trap(part)
+fn of_principal<R: Clone + Send + 'static>(data: &mut Data, read: impl FnOnce(Principal) -> R) -> Result<R> {
+    data.ask(|state| state.ask_for_user().map(read))
+}
+
+/// Reads a part of the input's origin.
+fn of_origin<R: Clone + Send + 'static>(caller: &mut Caller, read: impl FnOnce(&Origin) -> R) -> Result<R> {
+    caller.data_mut().ask(|state| Ok(read(state.origin())))
 }
 
 fn link_leases(linker: &mut Linker<Data>) -> Result<()> {
@@ -317,19 +322,23 @@ fn link_messages(linker: &mut Linker<Data>) -> Result<()> {
     }
     messages.func_wrap("current-timer", |mut caller: Caller, ()| {
         charge_call(&mut caller, 0)?;
-        let Origin::Timer(id) = caller.data_mut().call_state()?.origin() else { return Ok((None,)) };
-        Ok((Some(*id),))
+        of_origin(&mut caller, |origin| match origin {
+            Origin::Timer(id) => (Some(*id),),
+            _ => (None,),
+        })
     })?;
     messages.func_wrap("current-sender", |mut caller: Caller, ()| {
         charge_call(&mut caller, 0)?;
-        let Origin::Machine(name) = caller.data_mut().call_state()?.origin() else { return Ok((None,)) };
-        Ok((Some(name.clone()),))
+        of_origin(&mut caller, |origin| match origin {
+            Origin::Machine(name) => (Some(name.clone()),),
+            _ => (None,),
+        })
     })?;
     messages.func_wrap("current-outcome", |mut caller: Caller, ()| {
-        let outcome = match caller.data_mut().call_state()?.origin() {
+        let outcome = of_origin(&mut caller, |origin| match origin {
             Origin::Reply(receipt) => Some(WitOutcome::from(receipt)),
             _ => None,
-        };
+        })?;
         charge_call(&mut caller, outcome.as_ref().map_or(0, |outcome| outcome.body.len()))?;
         Ok((outcome,))
     })
@@ -350,10 +359,10 @@ fn link_requests(linker: &mut Linker<Data>) -> Result<()> {
         Ok((sent.map_err(WitSendFailure::from),))
     })?;
     requests.func_wrap("current-response", |mut caller: Caller, ()| {
-        let response = match caller.data_mut().call_state()?.origin() {
+        let response = of_origin(&mut caller, |origin| match origin {
             Origin::Reply(receipt) => receipt.response.clone(),
             _ => None,
-        };
+        })?;
         charge_call(&mut caller, response.as_ref().map_or(0, |it| it.bytes()))?;
         charge(&mut caller, response.as_ref().map_or(0, |it| it.headers.len()) as u64 * ITEM_FUEL)?;
         Ok((response.map(|it| WitResponse { headers: Field::pairs(&it.headers), is_cut: it.is_cut }),))
@@ -376,8 +385,7 @@ fn link_log(linker: &mut Linker<Data>) -> Result<()> {
             data.wasi.note_error(message.as_bytes());
             data.wasi.note_error(b"\n");
         }
-        let done = data.call_state()?.log(level.into(), message);
-        data.trap(done)
+        data.ask(|state| state.log(level.into(), message))
     })
 }
 

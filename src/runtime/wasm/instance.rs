@@ -15,21 +15,21 @@ use super::bindings::{resident, stored};
 use super::engine::{EPOCH_MS, Engine, EngineSettings};
 use super::factory::FreshReason;
 use super::guest::InstanceShelf;
-use super::heap;
 use super::limits::{
     HANDLES_MAX, HOSTCALL_BYTES_MAX, INPUT_FUEL, INSTANTIATION_FUEL_MAX, InstancePermit, Limiter, QUERY_FUEL,
     QUERY_TIME,
 };
 use super::module::{Exports, LoadedComponent};
 use super::parts::continue_query;
-use super::rewind::{HandleStack, Rewinder, Template};
+use super::rewind::{Rewinder, Template};
 use super::store_data::{Data, Returned};
+use super::undo::{InstanceState, StateFunctions, Tape, UndoLog};
 use super::wasi::{RandomScope, Wasi};
 use crate::error::Fault;
 use crate::limit::Permit;
 use crate::machine::call::CallState;
 use crate::machine::call::limits::{ANSWER_BYTES_MAX, REFUSAL_BYTES_MAX};
-use crate::machine::guest::{Ending, Input, Instance, QueryView, World};
+use crate::machine::guest::{Ending, GuestMemory, ImagePart, ImageSink, Input, Instance, QueryView, World};
 use crate::machine::observation::BLANK_VIEW;
 use crate::machine::outcome::{Context, Refusal};
 use crate::machine::settings::Setting;
@@ -40,8 +40,8 @@ use stored::statehouse::machine::types as wit;
 /// not on time.
 const NO_DEADLINE: u64 = 1 << 62;
 
-/// For the exports that rewinding adds, which have no loops.
-const REWIND_BUDGET: Budget = Budget { fuel: u64::MAX, epoch_ticks: NO_DEADLINE };
+/// For the exports that the compiler adds, which have no loops, and for inputs that have completed before.
+pub(super) const UNLIMITED: Budget = Budget { fuel: u64::MAX, epoch_ticks: NO_DEADLINE };
 
 /// The result of `save` and `restore`, with the guest's own error.
 type SnapshotResult = wasmtime::Result<Result<(), String>>;
@@ -111,6 +111,8 @@ pub struct WasmInstance {
     factor: u32,
     /// Replaces the machine's fuel for an input.
     fuel_override: Option<u64>,
+    /// For a resident machine, from its first savepoint on.
+    undo_log: Option<Box<UndoLog>>,
 }
 
 impl Drop for WasmInstance {
@@ -127,7 +129,14 @@ impl WasmInstance {
         settings: GuestSettings,
         factor: u32,
     ) -> Result<WasmInstance, Fault> {
-        Ok(WasmInstance { live: Some(shelf.take()?), shelf, settings, factor, fuel_override: None })
+        Ok(WasmInstance {
+            live: Some(shelf.take()?),
+            shelf,
+            settings,
+            factor,
+            fuel_override: None,
+            undo_log: None,
+        })
     }
 
     /// Fuel that the last call used: the same on every replica for the same calls into a new instance.
@@ -152,6 +161,9 @@ impl WasmInstance {
         call_state: CallState,
         call: impl FnOnce(&mut Live, CallState) -> (CallState, Ending),
     ) -> (CallState, Ending) {
+        if let Some(undo_log) = &mut self.undo_log {
+            undo_log.note_other_call();
+        }
         if let Some(spent) = self.live.take_if(|live| matches!(live.exports, Exported::Spent)) {
             self.shelf.put(spent);
         }
@@ -225,8 +237,10 @@ impl Instance for WasmInstance {
     fn apply(&mut self, call_state: CallState, context: Context, input: &Input) -> (CallState, Ending) {
         let fuel = self.fuel_override.or(call_state.input_fuel()).unwrap_or(self.settings.input_fuel);
         let budget = Budget { fuel: fuel.saturating_mul(self.factor.into()), epoch_ticks: NO_DEADLINE };
-        let (call_state, mut ending) =
-            self.call(call_state, |live, call_state| live.apply(call_state, context, input, budget));
+        let (call_state, mut ending) = match (&mut self.undo_log, &mut self.live) {
+            (Some(undo_log), Some(live)) => undo_log.apply(live, call_state, (context, input), budget),
+            _ => self.call(call_state, |live, call_state| live.apply(call_state, context, input, budget)),
+        };
         INPUT_FUEL_USED.set(INPUT_FUEL_USED.get().wrapping_add(self.fuel_used()));
         if let Ending::Exhausted(why) = &mut ending {
             let remedy = Setting::INPUT_FUEL.remedy(fuel);
@@ -263,6 +277,56 @@ impl Instance for WasmInstance {
             exports.statehouse_machine_snapshot().call_restore(store)
         })
     }
+
+    fn memory(&mut self) -> Option<&mut dyn GuestMemory> {
+        self.live.as_ref()?.state_functions.as_ref()?;
+        Some(self)
+    }
+}
+
+impl WasmInstance {
+    /// The instance with its undo log, which begins now unless it has before.
+    fn undoable(&mut self) -> Result<(&mut Live, &mut UndoLog), Fault> {
+        let live = self.live.as_mut().ok_or_else(no_images)?;
+        let undo_log = match &mut self.undo_log {
+            Some(undo_log) => undo_log,
+            none => none.insert(Box::new(UndoLog::begin(live)?)),
+        };
+        Ok((live, undo_log))
+    }
+}
+
+impl GuestMemory for WasmInstance {
+    fn size_bytes(&self) -> u64 {
+        self.memory_bytes() as u64
+    }
+
+    fn savepoint(&mut self) -> Result<(), Fault> {
+        self.undoable().and_then(|(live, undo_log)| undo_log.savepoint(live))
+    }
+
+    fn checkpoint(&mut self) -> Result<(), Fault> {
+        self.undoable().and_then(|(live, undo_log)| undo_log.checkpoint(live))
+    }
+
+    fn undo(&mut self) -> Result<(), Fault> {
+        let shelf = self.shelf.clone();
+        self.undoable().and_then(|(live, undo_log)| undo_log.undo(live, &shelf.factory))
+    }
+
+    fn write_image(&mut self, sink: &mut ImageSink) -> Result<(), Fault> {
+        self.undoable().and_then(|(live, undo_log)| undo_log.write_image(live, sink))
+    }
+
+    fn read_image(&mut self, parts: &mut dyn Iterator<Item = ImagePart>) -> Result<(), Fault> {
+        let live = self.live.as_mut().ok_or_else(no_images)?;
+        self.undo_log = Some(Box::new(UndoLog::from_image(live, parts)?));
+        Ok(())
+    }
+}
+
+fn no_images() -> Fault {
+    Fault::new("the host cannot reach the memory of an instance")
 }
 
 /// A store and the exports of the instance in it.
@@ -278,6 +342,8 @@ pub(super) struct Live {
     is_used: bool,
     /// Boxed, because an instance is moved for each input.
     rewinder: Result<Box<Rewinder>, FreshReason>,
+    /// For a resident component that has images.
+    state_functions: Option<Box<StateFunctions>>,
 }
 
 /// The exports of an instance, or the reason why it cannot be called.
@@ -307,17 +373,11 @@ impl Live {
     ) -> Result<Live, Fault> {
         let has_heap = module.has_heap();
         let limiter = if has_heap {
-            let factor = module.engine().heap_factor() as usize;
-            Limiter::trapping(memory_bytes_max.min(heap::MEMORY_BYTES_MAX) * factor)
+            Limiter::trapping(memory_bytes_max, module.engine().heap_factor() as usize)
         } else {
             Limiter::new(memory_bytes_max)
         };
-        let mut data = Data::new(limiter, Wasi::new(seed));
-        let rewind_exports = module.rewind_exports();
-        if rewind_exports.is_ok() {
-            data.wasi.handles = HandleStack::followed();
-        }
-
+        let data = Data::new(limiter, Wasi::new(seed));
         let mut store = Store::new(module.engine().wasmtime(), data);
         store.limiter(|data| &mut data.limiter);
         let engine = module.engine().clone();
@@ -327,18 +387,23 @@ impl Live {
         store.set_max_component_handles(HANDLES_MAX);
         set_budget(&mut store, Budget { fuel, epoch_ticks: NO_DEADLINE });
 
-        let mut rewinder = Err(FreshReason::Trap);
+        let (mut rewinder, mut state_functions) = (Err(FreshReason::Trap), None);
         let made = engine.on_its_stack(|| match module.exports() {
             Exports::Stored(pre, indices) => {
                 let instance = pre.instantiate(&mut store)?;
-                set_budget(&mut store, REWIND_BUDGET);
-                rewinder = match rewind_exports {
+                set_budget(&mut store, UNLIMITED);
+                rewinder = match module.rewind_exports() {
                     Ok(exports) => Ok(Box::new(Rewinder::new(instance, exports.clone(), &mut store)?)),
                     Err(reason) => Err(reason),
                 };
                 indices.load(&mut store, &instance).map(Exported::Stored)
             }
-            Exports::Resident(pre) => pre.instantiate(&mut store).map(Exported::Resident),
+            Exports::Resident(pre, indices) => {
+                let instance = pre.instantiate(&mut store)?;
+                set_budget(&mut store, UNLIMITED);
+                state_functions = StateFunctions::of(instance, &mut store, &engine)?.map(Box::new);
+                indices.load(&mut store, &instance).map(Exported::Resident)
+            }
         })?;
         let exports = match made {
             Ok(exports) => exports,
@@ -355,7 +420,29 @@ impl Live {
             },
         };
         let overflowed = store.data().limiter.trapped_at().is_some();
-        Ok(Live { engine, store, exports, fuel_used: 0, overflowed, has_heap, is_used: false, rewinder })
+        Ok(Live {
+            engine,
+            store,
+            exports,
+            fuel_used: 0,
+            overflowed,
+            has_heap,
+            is_used: false,
+            rewinder,
+            state_functions,
+        })
+    }
+
+    /// Gives access to the memories, globals and handles of a resident instance.
+    pub fn state(&mut self) -> Result<InstanceState<'_>, Fault> {
+        let functions = self.state_functions.as_deref().ok_or_else(no_images)?;
+        set_budget(&mut self.store, UNLIMITED);
+        Ok(InstanceState { functions, store: &mut self.store })
+    }
+
+    /// The tape for the host's answers in the next calls.
+    pub fn tape(&mut self) -> &mut Tape {
+        &mut self.store.data_mut().tape
     }
 
     /// Makes the instance pristine again. After an error, it must be dropped.
@@ -370,7 +457,7 @@ impl Live {
             Exported::Broken(_) | Exported::Dead => return Err(FreshReason::Trap),
         }
 
-        set_budget(&mut self.store, REWIND_BUDGET);
+        set_budget(&mut self.store, UNLIMITED);
         rewinder.rewind(&mut self.store, template)?;
         self.is_used = false;
         Ok(())
@@ -466,7 +553,7 @@ impl Live {
             Exported::Stored(_) | Exported::Resident(_) => {}
         }
         let data = self.store.data_mut();
-        data.limiter.begin();
+        data.limiter.begin(call_state.memory_bytes());
         data.wasi.begin(time_ms, occasion);
         data.position.clear();
         data.call_state = Some(call_state);
@@ -496,6 +583,12 @@ impl Live {
             (_, Some(returned)) => ending_of_returned(returned),
             (Ok(ending), None) => ending,
             (Err(error), None) => ending_of(&error, data),
+        };
+        let ending = match ending {
+            Ending::Trapped(why) if data.limiter.denied() && !self.has_heap => {
+                Ending::Trapped(lack_of_memory(data.limiter.memory_bytes_max(), &why))
+            }
+            ending => ending,
         };
         if matches!(ending, Ending::Exhausted(_)) && self.rewinder.is_ok() {
             self.rewinder = Err(FreshReason::Budget);
@@ -542,11 +635,15 @@ impl Live {
     pub(super) fn memory_bytes(&self) -> usize {
         self.store.data().limiter.memory_bytes()
     }
+}
 
-    /// Whether memory was denied in the last call.
-    pub fn was_denied_memory(&self) -> bool {
-        self.store.data().limiter.denied()
-    }
+/// Explains a trap in a call that was denied memory.
+fn lack_of_memory(bytes_max: usize, trap: &str) -> String {
+    let remedy = Setting::MEMORY_BYTES.remedy(bytes_max as u64);
+    shortened(format!(
+        "the guest asked for more memory than the {bytes_max} bytes that its machine may have; \
+         {remedy}\n{trap}"
+    ))
 }
 
 fn never_called() -> wasmtime::Error {

@@ -127,6 +127,9 @@ impl InstanceLimit {
 /// Grants or denies an instance more memory and table elements.
 #[derive(Debug)]
 pub struct Limiter {
+    /// The limit that the machine was created with.
+    least_bytes_max: usize,
+    /// The limit in the current call.
     memory_bytes_max: usize,
     /// The size of all memories of the instance together.
     memory_bytes: usize,
@@ -136,35 +139,47 @@ pub struct Limiter {
     was_full: bool,
     /// The fault if this computer ran out of memory. It becomes the call's ending.
     fault: Option<Fault>,
-    /// Whether a denial of memory traps, so that the guest cannot learn of it.
-    is_trapping: bool,
+    /// For an instance with a heap: the factor of its limit. A denial then traps, so that the guest cannot
+    /// learn of it.
+    heap_factor: Option<usize>,
 }
 
 impl Limiter {
     /// Grants at most `memory_bytes_max` bytes.
     pub fn new(memory_bytes_max: usize) -> Limiter {
         Limiter {
+            least_bytes_max: memory_bytes_max,
             memory_bytes_max,
             memory_bytes: 0,
             denied: false,
             was_full: false,
             fault: None,
-            is_trapping: false,
+            heap_factor: None,
         }
     }
 
     /// The same for an instance with a heap, whose use of memory differs between engines.
-    pub(super) fn trapping(memory_bytes_max: usize) -> Limiter {
-        Limiter { is_trapping: true, ..Limiter::new(memory_bytes_max) }
+    pub(super) fn trapping(memory_bytes_max: usize, factor: usize) -> Limiter {
+        let mut limiter = Limiter { heap_factor: Some(factor), ..Limiter::new(memory_bytes_max) };
+        limiter.begin(None);
+        limiter
+    }
+
+    /// The limit in the current call.
+    pub(super) fn memory_bytes_max(&self) -> usize {
+        self.memory_bytes_max
     }
 
     /// The limit, if its denial has trapped since [`begin`](Limiter::begin).
     pub(super) fn trapped_at(&self) -> Option<usize> {
-        (self.is_trapping && self.denied).then_some(self.memory_bytes_max)
+        (self.heap_factor.is_some() && self.denied).then_some(self.memory_bytes_max)
     }
 
-    /// Resets the flags for a new call.
-    pub fn begin(&mut self) {
+    /// Resets the flags for a new call, in which the machine's setting may have `raised` the limit.
+    pub fn begin(&mut self, raised: Option<u64>) {
+        let bytes = self.least_bytes_max.max(raised.unwrap_or(0) as usize);
+        let for_heap = |factor| bytes.min(super::heap::MEMORY_BYTES_MAX) * factor;
+        self.memory_bytes_max = self.heap_factor.map_or(bytes, for_heap);
         self.denied = false;
         self.was_full = false;
     }
@@ -199,10 +214,10 @@ impl ResourceLimiter for Limiter {
     ) -> wasmtime::Result<bool> {
         let total = (self.memory_bytes - current.min(self.memory_bytes)).saturating_add(desired);
         let is_over_type = maximum.is_some_and(|maximum| desired > maximum);
-        if total > self.memory_bytes_max && !(self.is_trapping && is_over_type) {
+        if total > self.memory_bytes_max && !(self.heap_factor.is_some() && is_over_type) {
             self.denied = true;
             self.was_full = true;
-            wasmtime::ensure!(!self.is_trapping, "the memory is full");
+            wasmtime::ensure!(!self.heap_factor.is_some(), "the memory is full");
             return Ok(false);
         }
         if is_over_type {

@@ -13,6 +13,7 @@
 //! - [`compile`]: compiles modules, with limits, in a separate process
 //! - [`module`]: a loaded module, which is a compiled component; [`instance`]: one instance of it
 //! - `rewind`: makes a used instance pristine; `factory`: rewinds or replaces instances, and counts both
+//! - `undo`: takes calls of a resident machine back, and writes and reads its images
 //! - [`guest`]: the instances for a machine's inputs; [`query`]: those for its queries; `parts`: the second
 //!   part of a query with an access function
 //! - `shared`: compiles a component in parts, for development; `prepare`: rewrites components during a build;
@@ -46,6 +47,7 @@ mod parts;
 mod rewind;
 mod shared;
 mod store_data;
+mod undo;
 mod wasi;
 
 #[cfg(test)]

@@ -81,7 +81,7 @@ impl ModuleState {
 /// The component with its imports resolved and its exports found.
 pub(super) enum Exports {
     Stored(InstancePre<Data>, stored::StoredIndices),
-    Resident(resident::ResidentPre<Data>),
+    Resident(InstancePre<Data>, resident::ResidentIndices),
 }
 
 impl LoadedComponent {
@@ -91,6 +91,7 @@ impl LoadedComponent {
     /// # Errors
     /// `Stale` if the component must be compiled again; `Rejected` if it does not fit the contract after all.
     pub fn load(engine: &Engine, artefact: &Path, world: World) -> Result<LoadedComponent, LoadError> {
+        let engine = &if world == World::Resident { engine.without_pool()? } else { engine.clone() };
         // SAFETY: undefined behaviour is possible only with bytes that this version of wasmtime did not
         // produce, or that change while they are mapped. Only this program writes the file, with the output
         // of its own compiler, and replaces it only by renaming; its checksum was verified just now; and
@@ -190,7 +191,7 @@ impl LoadedComponent {
     pub fn world(&self) -> World {
         match self.shared.exports {
             Exports::Stored(..) => World::Stored,
-            Exports::Resident(_) => World::Resident,
+            Exports::Resident(..) => World::Resident,
         }
     }
 
@@ -263,6 +264,6 @@ fn link(engine: &Engine, parts: &Parts, world: World) -> wasmtime::Result<Export
     let pre = linker.instantiate_pre(component)?;
     Ok(match world {
         World::Stored => Exports::Stored(pre.clone(), stored::StoredIndices::new(&pre)?),
-        World::Resident => Exports::Resident(resident::ResidentPre::new(pre)?),
+        World::Resident => Exports::Resident(pre.clone(), resident::ResidentIndices::new(&pre)?),
     })
 }

@@ -153,7 +153,6 @@ impl QueryPool {
             Err(fault) => return (call_state, Ending::Fault(fault)),
         };
         let (call_state, ending) = warm.live.query(call_state, view, request, budget);
-        let ending = self.explained(ending, &warm.live);
         self.rewind_and_keep(warm, view.time);
         (call_state, ending)
     }
@@ -176,7 +175,6 @@ impl QueryPool {
             Err(fault) => return (call_state, Ending::Fault(fault)),
         };
         let (mut call_state, ending) = warm.live.query(call_state, view, request, budget);
-        let ending = self.explained(ending, &warm.live);
 
         let before = warm.place.shared.unwrap_or(SharedUse { count: 0, began_ms: view.time, history_first });
         let count = before.count + 1;
@@ -194,19 +192,6 @@ impl QueryPool {
             return self.query_once(call_state, view, request, budget);
         }
         (call_state, ending)
-    }
-
-    /// Names the limit on memory, if that has caused a trap.
-    fn explained(&self, ending: Ending, live: &Live) -> Ending {
-        match ending {
-            Ending::Trapped(why) if live.was_denied_memory() && !self.factory.module.has_heap() => {
-                let max = self.factory.memory_bytes_max;
-                Ending::Trapped(format!(
-                    "the guest asked for more memory than the {max} bytes that its machine may have: {why}"
-                ))
-            }
-            ending => ending,
-        }
     }
 
     /// Drops the idle instances.

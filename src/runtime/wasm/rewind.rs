@@ -11,13 +11,15 @@
 //! rewinding is no replicated rule, and each replica may use it or not.
 //!
 //! # Layout
-//! - `rewindable`: adds the exports to a component; `handles`: follows the handles of WASI
+//! - `rewindable`: adds the exports to a component, and `globals` those for globals
+//! - `handles`: follows the handles of WASI
 //! - `memory`: copies the pages back; `pages`: asks the kernel, and tests its answers
 
+mod globals;
 mod handles;
 mod memory;
 mod pages;
-mod rewindable;
+pub(super) mod rewindable;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,10 +28,9 @@ use parking_lot::Mutex;
 use wasmtime::Store;
 use wasmtime::component::{Component, ComponentExportIndex, Instance, TypedFunc, WasmList};
 
-pub(super) use self::handles::{HandleKind, HandleStack};
+pub(super) use self::handles::{Handle, HandleKind, HandleTable};
 use self::memory::RewoundMemory;
-use self::pages::Mapping;
-pub(super) use self::pages::reveals_writes;
+pub(super) use self::pages::{Mapping, reveals_writes};
 pub(super) use self::rewindable::rewindable;
 use super::engine::KEPT_BYTES_MAX;
 use super::factory::FreshReason;
@@ -51,8 +52,7 @@ pub(super) struct RewindExports {
 impl RewindExports {
     /// `None` if the component cannot be rewound.
     pub fn of(component: &Component) -> Option<Arc<RewindExports>> {
-        let find =
-            |word, number| component.get_export_index(None, format!("{}{word}{number}", rewindable::PREFIX));
+        let find = |word, number| component.get_export_index(None, rewindable::export_name(word, number));
         find(rewindable::MEMORY, 0)?;
 
         let all = |word| Vec::from_iter((0..).map_while(|number| find(word, number)));
@@ -102,6 +102,7 @@ pub(super) struct Rewinder {
     resets: Vec<TypedFunc<(), ()>>,
     /// The size of the memories when the instance was new.
     initial_bytes: usize,
+    initial_handles: HandleTable,
     /// From the first rewind on: the memories, and the owner of their originals.
     memories: Option<(Vec<RewoundMemory>, Arc<Template>)>,
     /// Whether a page may have become private since the last rewind.
@@ -127,6 +128,7 @@ impl Rewinder {
             instance,
             exports,
             initial_bytes: store.data().limiter.memory_bytes(),
+            initial_handles: store.data().wasi.handles.clone(),
             memories: None,
             may_have_faulted: true,
             is_used: false,
@@ -195,13 +197,13 @@ impl Rewinder {
     }
 
     fn drop_leftover_handles(&self, store: &mut Store<Data>) -> Option<()> {
-        for (number, kind) in store.data().wasi.handles.leftovers()? {
+        for (number, kind) in store.data().wasi.handles.added_since(&self.initial_handles)? {
             let export = self.exports.drops[kind as usize].as_ref()?;
             let drop = self.instance.get_typed_func::<(u32,), ()>(&mut *store, export).ok()?;
             drop.call(&mut *store, (number,)).ok()?;
         }
         // Each drop has shown which handle had the number.
-        store.data().wasi.handles.leftovers()?.is_empty().then_some(())
+        (store.data().wasi.handles == self.initial_handles).then_some(())
     }
 
     fn pair_memories(

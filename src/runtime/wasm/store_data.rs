@@ -5,6 +5,7 @@ use wasmtime::{Result, Trap, bail};
 
 use super::bindings::stored::statehouse::machine::types::Refusal;
 use super::limits::{BYTE_FUEL, CALL_FUEL, Limiter};
+use super::undo::Tape;
 use super::wasi::Wasi;
 use crate::error::Fault;
 use crate::machine::call::{CallError, CallState};
@@ -28,6 +29,8 @@ pub struct Data {
     pub epochs_left: u64,
     /// The result with which the guest has ended the call through the interface `process`.
     pub exit: Option<Returned>,
+    /// The answers of the call state, for an input that may have to run again.
+    pub tape: Tape,
 }
 
 impl Data {
@@ -41,6 +44,7 @@ impl Data {
             position: String::new(),
             epochs_left: 0,
             exit: None,
+            tape: Tape::default(),
         }
     }
 
@@ -53,6 +57,19 @@ impl Data {
                  the contract"
             ),
         }
+    }
+
+    /// Calls a function of the call state, whose error is a trap. An input that runs again gets its first
+    /// answer instead, so every import of a resident machine must come this way.
+    pub fn ask<R: Clone + Send + 'static>(
+        &mut self,
+        function: impl FnOnce(&mut CallState) -> Result<R, CallError>,
+    ) -> Result<R> {
+        if self.tape.is_playing() {
+            return self.tape.play();
+        }
+        let result = function(self.call_state()?);
+        self.trap(result).inspect(|answer| self.tape.record(answer))
     }
 
     /// Turns an error of the call state into a trap. A fault is also recorded, to become the call's ending.

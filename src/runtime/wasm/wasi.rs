@@ -14,11 +14,10 @@
 use wasmtime::component::{ComponentType, Linker, LinkerInstance, Lower, Resource, ResourceType, WasmList};
 use wasmtime::{Result, bail};
 
-use super::rewind::{HandleKind, HandleStack};
+use super::rewind::{HandleKind, HandleTable};
 use super::store_data::{Caller, Data, charge_call};
-use crate::error::Fault;
 use crate::machine::call::limits::LOG_LINE_BYTES_MAX;
-use crate::machine::call::{CallError, CallState, LogLevel};
+use crate::machine::call::{CallState, LogLevel};
 use crate::time;
 
 /// The interfaces of WASI 0.2 that a component may import. Those not listed are refused at upload.
@@ -106,7 +105,7 @@ pub struct Wasi {
     lines: [Vec<u8>; 2],
     /// Those that the instantiation has left. They count among the lines of a pristine instance's call.
     initial_lines: [Vec<u8>; 2],
-    pub(super) handles: HandleStack,
+    pub(super) handles: HandleTable,
     /// The end of what the current call wrote to standard error or logged as an error, which usually explains
     /// a trap. For diagnostics only; no outcome depends on it.
     last_words: Vec<u8>,
@@ -123,7 +122,7 @@ impl Wasi {
             random: None,
             lines: Default::default(),
             initial_lines: Default::default(),
-            handles: HandleStack::default(),
+            handles: HandleTable::default(),
             last_words: Vec::new(),
             is_go_crash: false,
         }
@@ -134,15 +133,19 @@ impl Wasi {
         self.seed
     }
 
-    /// Takes the present state as that of a pristine instance.
+    /// Takes the present lines as those of a pristine instance.
     pub(super) fn keep_present(&mut self) {
         self.initial_lines.clone_from(&self.lines);
-        self.handles.keep_present();
     }
 
-    /// Returns to that state, except for the handles.
+    /// Returns to those lines.
     pub(super) fn rewind(&mut self) {
         self.lines.clone_from(&self.initial_lines);
+    }
+
+    /// Drops the lines that the instantiation has left, for an instance that continues another.
+    pub(super) fn forget_lines(&mut self) {
+        self.lines = Default::default();
     }
 
     /// Begins a call.
@@ -186,16 +189,10 @@ impl Wasi {
         String::from_utf8_lossy(&self.last_words).trim().to_owned()
     }
 
-    fn fill(&mut self, call_state: Option<&CallState>, bytes: &mut [u8]) -> Result<(), Fault> {
-        let stream = match &mut self.random {
-            Some(stream) => stream,
-            unused => {
-                let key = call_state.map(|state| state.random_key(time::secret)).transpose()?.flatten();
-                unused.insert(random_stream(&key.unwrap_or(self.seed), self.occasion))
-            }
-        };
-        stream.fill(bytes);
-        Ok(())
+    /// Only the first use in a call needs its `key`, which a machine without a secret seed lacks.
+    fn fill(&mut self, key: Option<[u8; 32]>, bytes: &mut [u8]) {
+        let stream = || random_stream(&key.unwrap_or(self.seed), self.occasion);
+        self.random.get_or_insert_with(stream).fill(bytes);
     }
 
     /// Writes to standard error.
@@ -236,11 +233,15 @@ fn note_volatile(data: &Data) {
 }
 
 fn fill_random(data: &mut Data, bytes: &mut [u8]) -> Result<()> {
-    if let Some(call_state) = &mut data.call_state {
-        call_state.note_random();
+    let mut key = None;
+    if data.call_state.is_some() && data.wasi.random.is_none() {
+        key = data.ask(|call_state| {
+            call_state.note_random();
+            Ok(call_state.random_key(time::secret)?)
+        })?;
     }
-    let filled = data.wasi.fill(data.call_state.as_ref(), bytes);
-    data.trap(filled.map_err(CallError::Fault))
+    data.wasi.fill(key, bytes);
+    Ok(())
 }
 
 fn random_u64(data: &mut Data) -> Result<u64> {
@@ -275,7 +276,7 @@ pub struct InputStream;
 /// `wasi:io/error.error`: never created.
 pub struct IoError;
 /// `wasi:io/poll.pollable`: always ready.
-struct Pollable;
+pub struct Pollable;
 /// `wasi:filesystem/types.descriptor`: never created for a machine.
 pub struct Descriptor;
 /// `wasi:cli/terminal-*`: never created.
@@ -381,7 +382,7 @@ fn resource<T: 'static>(instance: &mut LinkerInstance<Data>, name: &str) -> Resu
 
 /// Makes a handle. A rewind must know of each, so no other function may.
 fn new_handle<T: 'static>(mut caller: Caller, kind: HandleKind, bit: u32) -> Result<(Resource<T>,)> {
-    Ok((Resource::new_own(caller.data_mut().wasi.handles.push(kind, bit)),))
+    Ok((Resource::new_own(caller.data_mut().wasi.handles.push((kind, bit))),))
 }
 
 fn link_environment(instance: &mut LinkerInstance<Data>) -> Result<()> {
@@ -508,7 +509,7 @@ mod tests {
         let mut wasi = Wasi::new([seed; 32]);
         wasi.begin(5, occasion);
         let mut bytes = [0; 16];
-        wasi.fill(None, &mut bytes).unwrap();
+        wasi.fill(None, &mut bytes);
         bytes
     }
 

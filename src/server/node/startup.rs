@@ -38,7 +38,7 @@ use super::replica::workers::fairness::Fairness;
 use super::replica::workers::{Pool, Workers};
 use super::threads::Threads;
 use super::upkeep::machine_gc::Removal;
-use super::upkeep::{checkpoint, disk_space, memory_use, resident_snapshots, standbys};
+use super::upkeep::{checkpoint, disk_space, memory_use, resident_snapshots};
 use super::work::WorkAccounts;
 use crate::catalog::Catalog;
 use crate::channel;
@@ -185,7 +185,6 @@ fn start_threads(
         memory_monitor: memory_use::start_monitor(context.clone())?,
         disk_monitor: disk_space::start_monitor(config, context.clone())?,
         reclaimer: disk_space::start_reclaimer(context.clone(), registry.clone())?,
-        standbys: standbys::start(context.clone(), registry.clone())?,
         snapshotter,
         checkpointer,
         raft_thread,

@@ -12,7 +12,6 @@ use crate::storage::log::LogThread;
 pub struct Threads {
     pub memory_monitor: PeriodicThread,
     pub disk_monitor: PeriodicThread,
-    pub standbys: PeriodicThread,
     pub snapshotter: PeriodicThread,
     pub checkpointer: PeriodicThread,
     pub raft_thread: JoinHandle<()>,
@@ -30,7 +29,6 @@ impl Threads {
     pub fn stop(self) {
         self.memory_monitor.stop();
         self.disk_monitor.stop();
-        self.standbys.stop();
         self.snapshotter.stop();
         self.checkpointer.stop();
         self.context.raft_loop.end();

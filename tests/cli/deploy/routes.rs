@@ -129,7 +129,7 @@ fn a_route_drops_no_part_of_a_request() {
 }
 
 #[test]
-fn a_route_reads_what_links_and_forms_send() {
+fn a_route_reads_the_words_of_links_and_forms() {
     let (node, checkout) = (Node::temporary(&PUBLIC), Checkout(directory()));
     let routes = "[routes]\n'GET /read/{key}' = 'read'\n'POST /plans' = 'plan'\n";
     let visitors = VISITORS.replace("wiki", "chores");

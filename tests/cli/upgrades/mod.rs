@@ -4,6 +4,7 @@ mod busy;
 mod data;
 mod effects;
 mod failures;
+mod images;
 mod indexes;
 mod migrations;
 mod modules;

@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::path::Path;
 use std::time::Duration;
 
+use statehouse::machine::resident::image;
 use statehouse::storage::snapshot::Snapshots;
 
 use super::run;
@@ -12,8 +13,8 @@ use crate::harness::process::{Done, Node, assert_has, component, directory, run_
 use crate::harness::wait::Wait;
 use crate::operations::metric;
 
-const WAIT: Wait = Wait::up_to(Duration::from_secs(120)).every_ms(50);
-const SETTINGS: &str = "[storage]\nresident_snapshot_entries = 10\nlog_keep_entries = 0\n";
+pub const WAIT: Wait = Wait::up_to(Duration::from_secs(120)).every_ms(50);
+pub const SETTINGS: &str = "[storage]\nresident_snapshot_entries = 10\nlog_keep_entries = 0\n";
 const WAY_OUT: &str = "--module CORRECTED.wasm";
 
 /// Creates the machine `name`, whose fault shows once an item of 2,000 bytes is added.
@@ -51,7 +52,7 @@ fn has_failed(node: &Node, name: &str) -> bool {
 }
 
 /// The indexes of all snapshots in a data directory.
-fn snapshots(data: &Path) -> Vec<u64> {
+pub fn snapshots(data: &Path) -> Vec<u64> {
     let names = std::fs::read_dir(data.join("snapshots")).unwrap().map(|file| file.unwrap().file_name());
     let index = |name: &str| name.strip_suffix(".snap")?.split_once('-')?.1.parse().ok();
     names.filter_map(|name| index(name.to_str()?)).collect()
@@ -117,13 +118,18 @@ fn snapshots_with_other_or_unread_bytes_count_and_are_reported() {
     }
 }
 
-/// Lowers the size in a snapshot above which `fragile` fails, as if a release without proofs had adopted it.
+/// Lowers the size in a snapshot above which `fragile` fails, as if a release without proofs and images
+/// had adopted it.
 fn spoil_snapshot(data: &Path) {
     let snapshots = Snapshots::open(&data.join("snapshots")).unwrap();
     let (group, index) = snapshots.list_all().unwrap().pop().unwrap();
     let mut reader = snapshots.read(group, index).unwrap();
     let mut writer = snapshots.create(reader.header()).unwrap();
-    reader.rows(&mut |table, key, value| writer.put(table, key, value)).unwrap();
+    let mut copy = |table, key: &[u8], value: &[u8]| match image::has_row(table, key) {
+        true => Ok(()),
+        false => writer.put(table, key, value),
+    };
+    reader.rows(&mut copy).unwrap();
     let mut state = Vec::new();
     reader.guest().read_to_end(&mut state).unwrap();
     state[1..9].copy_from_slice(&20u64.to_le_bytes());
@@ -296,23 +302,11 @@ fn snapshots_follow_the_fuel_and_the_bytes_of_the_log() {
     }
 }
 
-/// The processor time of the node's thread for standby instances, in nanoseconds, while it sleeps.
-#[cfg(target_os = "linux")]
-fn standby_time_ns(node: &Node) -> Option<u64> {
-    let threads = std::fs::read_dir(format!("/proc/{}/task", node.pid().as_raw_nonzero())).unwrap();
-    let read = |thread: &Path, name| std::fs::read_to_string(thread.join(name)).unwrap_or_default();
-    let thread = threads.map(|it| it.unwrap().path()).find(|it| read(it, "stat").contains("(standby) S"))?;
-    read(&thread, "schedstat").split(' ').next()?.parse().ok()
-}
-
 #[test]
-#[cfg(target_os = "linux")]
-fn after_a_crash_the_standby_instance_spares_the_replay() {
+fn a_crash_costs_no_replay_of_the_log() {
     let node = Node::temporary(&[]).with_machine("m", &component("mended"));
     add(&node, "m", 2);
-    let idle_ns = WAIT.until_some("the thread sleeps", || standby_time_ns(&node));
     node.run(["apply", "m", "spin 90000000"]).ok();
-    WAIT.until("it has replayed", || standby_time_ns(&node).is_some_and(|ns| ns > idle_ns + 4_000_000));
     let fuel = || metric(&node, "machine_fuel_total{machine=\"m\"}");
     let before = fuel();
     node.run(["apply", "m", "crash"]).failed(1, &[]);

@@ -138,7 +138,7 @@ impl Provider {
         let charges = records.charges.iter().map(|(order, keys)| ("charges of", order, keys.len()));
         let mails = records.mails.iter().map(|(text, &count)| ("arrivals of the mail", text, count as usize));
         let repeated = charges.chain(mails).filter(|(_, _, count)| *count > 1);
-        repeated.map(|(what, name, count)| format!("{count} {what} {name}")).collect()
+        repeated.map(|(effect, name, count)| format!("{count} {effect} {name}")).collect()
     }
 
     /// The broken promises that the provider has seen.

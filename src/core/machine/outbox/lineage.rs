@@ -36,17 +36,13 @@ pub(in crate::machine) struct Lineage {
     hash: Hash,
 }
 
-/// Counts the entries of one input, by endpoint and by content.
+/// The entries of one input so far.
 #[derive(Clone, Debug, Default)]
-pub(in crate::machine) struct Siblings(BTreeMap<Hash, u32>);
-
-impl Siblings {
-    /// Returns the number of earlier entries with this hash.
-    fn count(&mut self, hash: Hash) -> u32 {
-        let count = self.0.entry(hash).or_default();
-        *count += 1;
-        *count - 1
-    }
+pub(in crate::machine) struct Siblings {
+    /// For each endpoint that has only one entry: its id, and its field as an item of a list.
+    endpoints: BTreeMap<Hash, Option<(u64, Bytes)>>,
+    /// The number of entries with each content.
+    contents: BTreeMap<Hash, u32>,
 }
 
 impl Lineage {
@@ -70,8 +66,9 @@ impl Lineage {
         Some(Lineage { generation, hash: hash.try_into().ok()? })
     }
 
-    /// The field of the next entry that an input with this lineage adds.
-    pub fn of_entry(self, entry: &Entry, siblings: &mut Siblings) -> Bytes {
+    /// The field of the entry that an input with this lineage adds under `id`. If that is the second one to
+    /// its endpoint, also returns the id and the new field of the first.
+    pub fn of_entry(self, id: u64, entry: &Entry, siblings: &mut Siblings) -> (Bytes, Option<(u64, Bytes)>) {
         // The deadline depends on the time.
         let request = HttpRequest { deadline_ms: 0, ..entry.request.as_deref().cloned().unwrap_or_default() };
         let route = HttpRequest {
@@ -86,14 +83,20 @@ impl Lineage {
             &route.encode_to_vec(),
         ]);
 
+        let content = hash_of(&[&endpoint, &entry.payload, &request.encode_to_vec()]);
+        let equals = *siblings.contents.entry(content).and_modify(|count| *count += 1).or_insert(0);
+
         let generation = self.generation.saturating_add(1);
-        let hash = if siblings.count(endpoint) == 0 && generation <= GENERATIONS_MAX {
-            endpoint
-        } else {
-            let content = hash_of(&[&endpoint, &entry.payload, &request.encode_to_vec()]);
-            hash_of(&[&content, &siblings.count(content).to_be_bytes()])
-        };
-        [&[generation][..], &hash].concat().into()
+        let field = |hash: Hash| Bytes::from([&[generation][..], &hash].concat());
+        let as_item = field(hash_of(&[&content, &equals.to_be_bytes()]));
+        match siblings.endpoints.get_mut(&endpoint) {
+            Some(first) => (as_item, first.take()),
+            None if generation > GENERATIONS_MAX => (as_item, None),
+            None => {
+                siblings.endpoints.insert(endpoint, Some((id, as_item)));
+                (field(endpoint), None)
+            }
+        }
     }
 
     /// The lineage of a reply. Another outcome leads to other effects.
@@ -131,7 +134,13 @@ mod tests {
 
     fn lineages(input: Lineage, entries: &[Entry]) -> Vec<Bytes> {
         let mut siblings = Siblings::default();
-        entries.iter().map(|entry| input.of_entry(entry, &mut siblings)).collect()
+        let mut fields = Vec::new();
+        for (id, entry) in (0..).zip(entries) {
+            let (own, first) = input.of_entry(id, entry, &mut siblings);
+            first.into_iter().for_each(|(id, field)| fields[id as usize] = field);
+            fields.push(own);
+        }
+        fields
     }
 
     #[test]
@@ -152,9 +161,9 @@ mod tests {
         let list = |names: &[&'static str]| {
             lineages(COMMAND, &Vec::from_iter(names.iter().map(|name| request("charges", name))))
         };
-        let (first, again) = (list(&["ann", "cy", "cy"]), list(&["ann", "bob", "cy", "cy"]));
+        let (first, again) = (list(&["ann", "cy", "cy"]), list(&["bob", "ann", "cy", "cy"]));
 
-        assert_eq!(first, [0, 2, 3].map(|position| again[position].clone()));
+        assert_eq!(first, [1, 2, 3].map(|position| again[position].clone()));
         assert_eq!(BTreeSet::from_iter(again).len(), 4);
     }
 

@@ -14,7 +14,6 @@ use crate::id::{ClusterVersion, StateHash};
 use crate::machine::batch::{Act, Batch, Operation, Upgrade};
 use crate::machine::call::CallState;
 use crate::machine::failed_inputs::FailedInputs;
-use crate::machine::guest::Nobody;
 
 /// The most commands that run once more.
 const PROBES_MAX: usize = 8;
@@ -156,12 +155,17 @@ impl Resident {
         Ok(RoundTrip { answers_differ: self.answers_differ(restored, probes)?, ..round_trip })
     }
 
-    /// Proves the last snapshot, without probes. Without a snapshot, there is nothing to lose.
+    /// Proves the last snapshot, without probes. Without a snapshot, and with an image that loads, there is
+    /// nothing to lose.
     pub fn round_trip(&mut self, history: &dyn History) -> Result<RoundTrip, Halt> {
         self.stand_ins.extend(history.stand_ins()?);
+        let lossless = RoundTrip { is_stable: true, ..RoundTrip::default() };
         match history.saved()? {
+            Some(saved) if self.has_usable_image(&saved) => {
+                self.load_image(saved, BudgetFactors::USUAL).map(|_| lossless)
+            }
             Some(saved) => self.prove(saved, &Probes::default()),
-            None => Ok(RoundTrip { is_stable: true, ..RoundTrip::default() }),
+            None => Ok(lossless),
         }
     }
 
@@ -208,27 +212,29 @@ impl Resident {
         Ok(hashes.iter().zip(&probes.hashes).any(|(restored, saving)| restored != saving))
     }
 
-    /// Restores a snapshot in a fresh instance.
+    /// Has a fresh instance restore the bytes that the guest has saved.
     pub(super) fn restore_from(
         &mut self,
-        Saved { head: applied_state, rows, state }: Saved,
+        Saved { head: applied_state, rows, state, image }: Saved,
         budget: BudgetFactors,
     ) -> Result<(Replayed, ReadExtent), Halt> {
-        let mut instance = match applied_state.module {
-            Some(module) => self.made(module, applied_state.index, budget)?,
-            None => Box::new(Nobody),
-        };
+        let may_have_image = !image.is_empty();
+        drop(image);
+        let mut instance = self.instance_of(&applied_state, budget)?;
         let view = Arc::new(rows);
         let mut source = Fingerprinted::new(state);
-        let (call_state, ending) =
-            instance.restore(CallState::for_restore(view.clone(), Box::new(source.clone())));
+        let call_state = CallState::for_restore(view.clone(), Box::new(source.clone()));
+        let (call_state, ending) = instance.restore(call_state.with_limits(&applied_state.settings));
         drop(call_state);
         check_transfer(ending, Halt::CannotRestore)?;
         let mut end = LastBytes::keeping(TRAILER_BYTES_MAX);
         let rest = io::copy(&mut source, &mut end);
         let unread_bytes = rest.map_err(|e| Fault::new(format!("cannot read a snapshot: {e}")))?;
         let reading = ReadExtent { fingerprint: source.fingerprint(), unread_bytes, end };
-        Ok((self.begin(instance, applied_state, alone(view)?, budget), reading))
+        Ok((
+            Replayed { may_have_image, ..self.begin(instance, applied_state, alone(view)?, budget) },
+            reading,
+        ))
     }
 
     /// Compares the state of an instance that has just restored a snapshot with that snapshot.

@@ -11,11 +11,12 @@ use crate::machine::guest::{Components, Ending, QueryView};
 use crate::machine::view::MemoryView;
 
 /// A second instance for queries and saves, which gets the same inputs as the one that applies batches.
-/// Queries and saves can change an instance's memory and its use of fuel, and are not replicated.
+/// Queries and saves can change an instance's memory, and are not replicated. So a query is undone, if the
+/// host can reach that memory.
 pub struct Reader {
     pub(super) resident: Resident,
     pub(super) at: Option<Replayed>,
-    /// Whether a query or save ran in that instance, which may have changed its memory.
+    /// Whether a query or save may have changed the memory of that instance.
     is_touched: bool,
     /// The lines that the last query printed.
     log_lines: Vec<LogLine>,
@@ -77,11 +78,11 @@ impl Reader {
     ) -> Result<(AppliedState, Ending), Halt> {
         let at = self.catch_up(history, up_to)?;
         let was_touched = self.is_touched;
-        let (mut applied_state, mut ending, was_full) = self.query_in(at, time_ms, request);
+        let (mut applied_state, mut ending, was_full) = self.query_in(at, time_ms, request)?;
         if was_touched && (was_full || matches!(ending, Ending::Trapped(_))) {
             self.at = None;
             let fresh = self.catch_up(history, up_to)?;
-            (applied_state, ending, _) = self.query_in(fresh, time_ms, request);
+            (applied_state, ending, _) = self.query_in(fresh, time_ms, request)?;
         }
         Ok((applied_state, ending))
     }
@@ -92,7 +93,8 @@ impl Reader {
         mut at: Replayed,
         time_ms: u64,
         (user, request): (&str, &[u8]),
-    ) -> (AppliedState, Ending, bool) {
+    ) -> Result<(AppliedState, Ending, bool), Fault> {
+        at.instance.memory().map(|memory| memory.checkpoint()).transpose()?;
         let seen = QueryView {
             index: at.applied_state.index.0,
             time: time_ms.max(at.applied_state.time.0),
@@ -105,14 +107,15 @@ impl Reader {
         self.was_user_asked = call_state.was_user_asked();
         drop(call_state);
         let (applied_state, was_full) = (at.applied_state, at.instance.was_full());
-        if matches!(ending, Ending::Answer(_) | Ending::Refused(_))
-            && !was_full
+        let memory = at.instance.memory().filter(|_| !matches!(ending, Ending::Fault(_)));
+        let is_undone = memory.map(|memory| memory.undo()).transpose()?.is_some();
+        if (is_undone || matches!(ending, Ending::Answer(_) | Ending::Refused(_)) && !was_full)
             && let Some(rows) = Arc::into_inner(view)
         {
             self.at = Some(Replayed { rows, ..at });
-            self.is_touched = true;
+            self.is_touched |= !is_undone;
         }
-        (applied_state, ending, was_full)
+        Ok((applied_state, ending, was_full))
     }
 
     /// Has the guest save its state as of `up_to` to a sink, which `sink_of` creates from the applied state
@@ -138,7 +141,7 @@ impl Reader {
     /// the log.
     fn catch_up(&mut self, history: &dyn History, up_to: Index) -> Result<Replayed, Halt> {
         if let Some(at) = self.at.take()
-            && let Some(at) = self.resident.feed(at, history, up_to, 1)?
+            && let Some(at) = self.resident.feed(at, history, up_to)?
         {
             return Ok(at);
         }

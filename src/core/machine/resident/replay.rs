@@ -6,12 +6,14 @@
 use std::io::Write;
 use std::sync::Arc;
 
+use super::image::{self, RowSink};
 use super::proof::RecentCommands;
 use super::{
-    BatchFailure, BudgetFactors, Halt, History, InstanceAt, Rebuilt, Replacement, Resident, alone,
+    BatchFailure, BudgetFactors, Halt, History, InstanceAt, Rebuilt, Replacement, Resident, Saved, alone,
     check_transfer, keep_host_rows,
 };
-use crate::id::Index;
+use crate::error::Fault;
+use crate::id::{ClusterVersion, Index};
 use crate::machine::batch::{AppliedState, Batch};
 use crate::machine::call::CallState;
 use crate::machine::failed_inputs::FailedInputs;
@@ -34,6 +36,8 @@ pub struct Replayed {
     /// The index of the last replacement that was known when it was made.
     pub(super) last_stand_in: Index,
     pub(super) recent: RecentCommands,
+    /// Whether its history shows that all nodes can read images.
+    pub(super) may_have_image: bool,
 }
 
 /// Why an instance has not reached the end of a replay. It is gone.
@@ -82,7 +86,8 @@ impl Replayed {
     /// Has the guest save its state. That may change its memory.
     pub(super) fn save(&mut self, sink: Box<dyn Write + Send>) -> Result<(), Halt> {
         let view = Arc::new(std::mem::take(&mut self.rows));
-        let (mut call_state, ending) = self.instance.save(CallState::for_save(view.clone(), sink));
+        let call_state = CallState::for_save(view.clone(), sink).with_limits(&self.applied_state.settings);
+        let (mut call_state, ending) = self.instance.save(call_state);
         call_state.finish_save()?;
         drop(call_state);
         check_transfer(ending, Halt::CannotSave)?;
@@ -98,14 +103,19 @@ impl Resident {
         Ok((instance, applied_state, rows))
     }
 
-    /// Brings an instance that has run inputs and nothing else to `up_to`, or rebuilds one there.
-    pub fn follow(
-        &mut self,
-        standby: Option<Replayed>,
-        history: &dyn History,
-        up_to: Index,
-    ) -> Result<Replayed, Halt> {
-        self.follow_with(standby, history, up_to, 1)
+    /// Rebuilds an instance at `up_to`, whatever hash it has there.
+    pub fn rebuild_at(&mut self, history: &dyn History, up_to: Index) -> Result<Replayed, Halt> {
+        self.rebuild_with(history, up_to, 1)
+    }
+
+    /// Writes the rows for a snapshot of an instance: its image, if it has one, and the host's rows.
+    pub fn write_rows(&self, at: &mut Replayed, sink: &mut RowSink) -> Result<(), Fault> {
+        if let Some(module) = at.applied_state.module.filter(|_| at.may_have_image)
+            && let Some(memory) = at.instance.memory()
+        {
+            image::write(memory, self.stand_ins.resolve(module, at.read_to), sink)?;
+        }
+        at.rows.rows().try_for_each(|(table, key, value)| sink(table, key, value))
     }
 
     /// Has all later rebuilds use a corrected module, to try it before it is in the log.
@@ -113,7 +123,7 @@ impl Resident {
         self.stand_ins.extend([(Index(u64::MAX), replacement)].into());
     }
 
-    /// Rebuilds an instance with the machine's state, from the standby instance if there is one.
+    /// Rebuilds an instance with the machine's state.
     pub fn reach(&mut self, applied_state: &AppliedState, history: &dyn History) -> Result<Replayed, Halt> {
         self.rebuild_as(applied_state, history, 1)
     }
@@ -126,34 +136,9 @@ impl Resident {
         history: &dyn History,
         stack: u32,
     ) -> Result<Replayed, Halt> {
-        let standby = history.take_standby();
-        let had_standby = standby.is_some();
-        let mut replayed = self.follow_with(standby, history, applied_state.index, stack)?;
-        if had_standby && replayed.check_hash(applied_state).is_err() {
-            // It may have followed a history that a snapshot has replaced since.
-            drop(replayed);
-            replayed = self.rebuild_with(history, applied_state.index, stack)?;
-        }
+        let replayed = self.rebuild_with(history, applied_state.index, stack)?;
         replayed.check_hash(applied_state)?;
         Ok(replayed)
-    }
-
-    fn follow_with(
-        &mut self,
-        standby: Option<Replayed>,
-        history: &dyn History,
-        up_to: Index,
-        stack: u32,
-    ) -> Result<Replayed, Halt> {
-        self.stand_ins.extend(history.stand_ins()?);
-        let is_fit =
-            |standby: &Replayed| standby.stack >= stack && standby.last_stand_in >= self.stand_ins.last();
-        if let Some(standby) = standby.filter(is_fit)
-            && let Some(replayed) = self.feed(standby, history, up_to, REPLAY_BUDGET_FACTOR)?
-        {
-            return Ok(replayed);
-        }
-        self.rebuild_with(history, up_to, stack)
     }
 
     /// Rebuilds an instance with `stack` times the usual stack, or with more if an input of the log needs it.
@@ -191,12 +176,11 @@ impl Resident {
         at: Replayed,
         history: &dyn History,
         up_to: Index,
-        fuel: u32,
     ) -> Result<Option<Replayed>, Halt> {
         if at.applied_state.index > up_to {
             return Ok(None);
         }
-        match self.replay(at, history, up_to, fuel) {
+        match self.replay(at, history, up_to, 1) {
             Err(ReplayFailure::Halt(lacks @ Halt::Lacks(_))) => Err(lacks),
             replayed => Ok(replayed.ok()),
         }
@@ -248,6 +232,7 @@ impl Resident {
         at.instance = instance;
         at.rows = alone(view)?;
         at.applied_state = applied.head;
+        at.may_have_image |= batch.version >= ClusterVersion::IMAGES.0;
         keep_host_rows(&mut at.rows, applied);
         Ok(at)
     }
@@ -260,6 +245,9 @@ impl Resident {
                 let state = AppliedState::default();
                 return Ok(self.begin(Box::new(Nobody), state, MemoryView::default(), budget));
             };
+            if self.has_usable_image(&saved) {
+                return self.load_image(saved, budget);
+            }
             let index = saved.head.index;
             // A corrected module has had its own trial, in which an operator may have accepted a shorter
             // save.
@@ -283,6 +271,38 @@ impl Resident {
         }
     }
 
+    /// Whether a snapshot has the memory of the module that would restore it.
+    pub(super) fn has_usable_image(&self, saved: &Saved) -> bool {
+        saved
+            .head
+            .module
+            .is_some_and(|module| saved.image.is_of(self.stand_ins.resolve(module, saved.head.index)))
+    }
+
+    pub(super) fn load_image(&mut self, saved: Saved, budget: BudgetFactors) -> Result<Replayed, Halt> {
+        let Saved { head, rows, mut state, image } = saved;
+        // The checksum of the whole snapshot is at its end.
+        let rest = std::io::copy(&mut state, &mut std::io::sink());
+        rest.map_err(|e| Fault::new(format!("cannot read a snapshot: {e}")))?;
+
+        let mut instance = self.instance_of(&head, budget)?;
+        let lacks_images = || Halt::Unfit("its snapshot has an image, which its instance cannot take".into());
+        image.load(instance.memory().ok_or_else(lacks_images)?)?;
+        Ok(Replayed { may_have_image: true, ..self.begin(instance, head, rows, budget) })
+    }
+
+    /// A fresh instance for a snapshot with this applied state.
+    pub(super) fn instance_of(
+        &mut self,
+        applied_state: &AppliedState,
+        budget: BudgetFactors,
+    ) -> Result<Box<dyn Instance>, Halt> {
+        match applied_state.module {
+            Some(module) => self.made(module, applied_state.index, budget),
+            None => Ok(Box::new(Nobody)),
+        }
+    }
+
     /// Wraps an instance whose state is `applied_state`.
     pub(super) fn begin(
         &self,
@@ -299,6 +319,7 @@ impl Resident {
             read_to: applied_state.index,
             last_stand_in: self.stand_ins.last(),
             recent: RecentCommands::default(),
+            may_have_image: false,
         }
     }
 }

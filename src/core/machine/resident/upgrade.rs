@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::image::Image;
 use super::{BatchFailure, BudgetFactors, Halt, History, Reader, Resident, Saved, Sink};
 use crate::id::{Digest, Index};
 use crate::machine::batch::AppliedState;
@@ -13,6 +14,7 @@ use crate::machine::call::CallState;
 use crate::machine::guest::{Ending, Instance};
 use crate::machine::outcome::{HostCode, Refusal};
 use crate::machine::plan::Overrun;
+use crate::machine::settings::Settings;
 use crate::machine::view::{MemoryView, View};
 
 impl Reader {
@@ -28,10 +30,11 @@ impl Reader {
         module: Digest,
     ) -> Result<(), Halt> {
         let sink = Sink::default();
-        self.save(history, up_to, |_, _| Ok(Box::new(sink.clone())))?;
+        let settings = self.save(history, up_to, |_, _| Ok(Box::new(sink.clone())))?.settings;
         let rows = self.at.take().map(|at| at.rows).unwrap_or_default();
         let mut upgraded = self.resident.made(module, up_to, BudgetFactors::USUAL)?;
-        restore(upgraded.as_mut(), &sink.take(), Arc::new(rows), false).map_err(|broken| match broken {
+        let transfer = StateTransfer { view: Arc::new(rows), settings, agreed: false };
+        transfer.restore(upgraded.as_mut(), &sink.take()).map_err(|broken| match broken {
             BatchFailure::Died { why, .. } | BatchFailure::Overran { overrun: Overrun { why, .. }, .. } => {
                 Halt::CannotRestore(why)
             }
@@ -49,7 +52,8 @@ impl Resident {
         budget: BudgetFactors,
     ) -> Result<(), Halt> {
         let state = Box::new(Cursor::new(state.clone()));
-        let saved = Saved { head: *applied_state, rows: MemoryView::default(), state };
+        let saved =
+            Saved { head: *applied_state, rows: MemoryView::default(), state, image: Image::default() };
         let (restored, reading) = self.restore_from(saved, budget)?;
         if reading.unread_bytes == 0 {
             return Ok(());
@@ -59,37 +63,49 @@ impl Resident {
     }
 }
 
-/// Saves an instance's state. The instance must not apply inputs afterwards. `agreed`: whether replicas agree
-/// in the log on a full stack.
-pub fn save(instance: &mut dyn Instance, view: Arc<dyn View>, agreed: bool) -> Result<Bytes, BatchFailure> {
-    let sink = Sink::default();
-    let (call_state, ending) = instance.save(CallState::for_save(view, Box::new(sink.clone())));
-    drop(call_state);
-    check(ending, agreed && instance.overflowed(), "the present component cannot save its state")?;
-    Ok(sink.take())
+/// The terms on which a state moves from one instance to another.
+pub(super) struct StateTransfer {
+    pub view: Arc<dyn View>,
+    pub settings: Settings,
+    /// Whether replicas agree in the log on a full stack.
+    pub agreed: bool,
 }
 
-/// Restores a saved state in an instance. `agreed` as for [`save`].
-pub fn restore(
-    instance: &mut dyn Instance,
-    state: &Bytes,
-    view: Arc<dyn View>,
-    agreed: bool,
-) -> Result<(), BatchFailure> {
-    let source = Box::new(Cursor::new(state.clone()));
-    let (call_state, ending) = instance.restore(CallState::for_restore(view, source));
-    drop(call_state);
-    check(ending, agreed && instance.overflowed(), "the other component cannot restore the state")
-}
+impl StateTransfer {
+    /// Saves an instance's state. If it `may_keep` the instance and can undo the save, returns it too.
+    pub fn save(
+        &self,
+        mut instance: Box<dyn Instance>,
+        may_keep: bool,
+    ) -> Result<(Bytes, Option<Box<dyn Instance>>), BatchFailure> {
+        let memory = instance.memory().filter(|_| may_keep);
+        let is_kept = memory.map(|memory| memory.checkpoint()).transpose()?.is_some();
 
-/// Restores the state in the component that saved it, which the machine keeps after a refused upgrade.
-pub fn go_back(instance: &mut dyn Instance, state: &Bytes, view: Arc<dyn View>) -> Result<(), BatchFailure> {
-    restore(instance, state, view, false).map_err(|broken| match broken {
-        BatchFailure::Died { why, .. } | BatchFailure::Overran { overrun: Overrun { why, .. }, .. } => {
-            BatchFailure::Halt(Halt::CannotRestore(format!("after a refused upgrade: {why}")))
-        }
-        halt => halt,
-    })
+        let sink = Sink::default();
+        let call_state = CallState::for_save(self.view.clone(), Box::new(sink.clone()));
+        let (_, ending) = instance.save(call_state.with_limits(&self.settings));
+        check(ending, self.agreed && instance.overflowed(), "the present component cannot save its state")?;
+
+        instance.memory().filter(|_| is_kept).map(|memory| memory.undo()).transpose()?;
+        Ok((sink.take(), is_kept.then_some(instance)))
+    }
+
+    /// Restores a saved state in an instance.
+    pub fn restore(&self, instance: &mut dyn Instance, state: &Bytes) -> Result<(), BatchFailure> {
+        let call_state = CallState::for_restore(self.view.clone(), Box::new(Cursor::new(state.clone())));
+        let (_, ending) = instance.restore(call_state.with_limits(&self.settings));
+        check(ending, self.agreed && instance.overflowed(), "the other component cannot restore the state")
+    }
+
+    /// Restores the state in the component that saved it, which the machine keeps after a refused upgrade.
+    pub fn go_back(&self, instance: &mut dyn Instance, state: &Bytes) -> Result<(), BatchFailure> {
+        self.restore(instance, state).map_err(|broken| match broken {
+            BatchFailure::Died { why, .. } | BatchFailure::Overran { overrun: Overrun { why, .. }, .. } => {
+                BatchFailure::Halt(Halt::CannotRestore(format!("after a refused upgrade: {why}")))
+            }
+            halt => halt,
+        })
+    }
 }
 
 /// Makes a failed save or restore a failure of the upgrade, which is the first input of its batch.

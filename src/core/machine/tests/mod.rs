@@ -57,6 +57,7 @@ scripts! {
     resident
     resident_verdicts
     resident_snapshots
+    resident_undo
     unknown_operations
     upgrades
     resident_upgrades

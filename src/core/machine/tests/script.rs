@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `new stored`, `new resident` | begins a machine |
 //! | `new resident whimsical` | a machine whose guest may differ after a rebuild |
+//! | `new resident with images` | a machine whose calls the host can undo |
 //! | `batch TIME` | applies the lines below as one batch: commands, or host operations that begin with `!` |
 //! | `term TIME` | like `batch`, as the first batch of a new leader's term |
 //! | `version NUMBER` | sets the cluster version of the following batches; 0 at first |
@@ -41,6 +42,7 @@ use crate::machine::lease::{Lease, LeaseCounts};
 use crate::machine::outcome::{HostCode, Outcome, OutcomeAt, OutcomeRow};
 use crate::machine::principal::{self, CallerKind};
 use crate::machine::quota::{Owned, Quota};
+use crate::machine::resident::image::Image;
 use crate::machine::resident::{Halt, History, Reader, Resident, Saved, Sink};
 use crate::machine::scripted_guest::{ABSENT, Memory, ScriptedGuest, short, text_of};
 use crate::machine::session::SessionState;
@@ -149,6 +151,7 @@ impl History for Log {
             head: applied_state,
             rows,
             state: Box::new(std::io::Cursor::new(state)),
+            image: Image::default(),
         }))
     }
 
@@ -179,7 +182,7 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new(kind: &str) -> World {
-        let guest = ScriptedGuest::default();
+        let guest = ScriptedGuest { has_images: kind.ends_with("images"), ..ScriptedGuest::default() };
         World {
             resident: kind.starts_with("resident").then(|| live(&guest)),
             is_whimsical: kind.ends_with("whimsical"),
@@ -276,7 +279,7 @@ impl World {
 
     /// The memory of an instance that is rebuilt from the history, read by a query.
     fn rebuilt_memory(&self) -> Memory {
-        let mut reader = Reader::new(Box::new(ScriptedGuest::default()));
+        let mut reader = reader_beside(&self.guest);
         let asked = reader.query(&self.log, self.applied_state.index, 0, b"memory");
         let (applied_state, ending) = asked.expect("a guest that was there can be rebuilt");
         assert_eq!(applied_state, self.applied_state);
@@ -354,8 +357,12 @@ impl World {
 }
 
 fn live(guest: &ScriptedGuest) -> (Resident, Reader) {
-    // The reader has its own guest: the test compares the memory of the instance that applies batches.
-    (Resident::new(Box::new(guest.clone())), Reader::new(Box::new(ScriptedGuest::default())))
+    (Resident::new(Box::new(guest.clone())), reader_beside(guest))
+}
+
+/// The reader has its own guest: the test compares the memory of the instance that applies batches.
+fn reader_beside(guest: &ScriptedGuest) -> Reader {
+    Reader::new(Box::new(ScriptedGuest { has_images: guest.has_images, ..ScriptedGuest::default() }))
 }
 
 /// The module that every scripted machine is created from.

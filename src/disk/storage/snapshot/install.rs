@@ -5,6 +5,7 @@
 
 use super::{Header, SnapshotReader};
 use crate::error::{Error, Fault};
+use crate::machine::resident::image;
 use crate::machine::view::Table;
 use crate::storage::state::{Replacement, StateDb};
 
@@ -39,6 +40,9 @@ struct Target<'a> {
 
 impl<'a> Target<'a> {
     fn put(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), Fault> {
+        if image::has_row(table, key) {
+            return Ok(());
+        }
         self.bytes += size_of::<Row>() + key.len() + value.len();
         // A replacement refuses rows that are out of order.
         let is_in_order = self.rows.last().is_none_or(|last| (last.0, &last.1[..]) < (table, key));

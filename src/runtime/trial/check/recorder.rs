@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::error::Fault;
 use crate::machine::call::CallState;
-use crate::machine::guest::{Ending, Guest, Input, Instance, QueryView};
+use crate::machine::guest::{Ending, Guest, GuestMemory, Input, Instance, QueryView};
 use crate::machine::outcome::{Context, HostCode, Outcome};
 use crate::machine::overlay::Write;
 use crate::time::Clock;
@@ -308,6 +308,10 @@ impl Instance for Recorded {
 
     fn restore(&mut self, call_state: CallState) -> (CallState, Ending) {
         self.inner.restore(call_state)
+    }
+
+    fn memory(&mut self) -> Option<&mut dyn GuestMemory> {
+        self.inner.memory()
     }
 }
 

@@ -30,7 +30,9 @@ use crate::machine::batch::{AppliedState, Batch};
 use crate::machine::call::{CallState, LogLine};
 use crate::machine::event::{self, Event};
 use crate::machine::failed_inputs;
-use crate::machine::guest::{Components, Ending, Guest, Input, Instance, QueryView, Unready, World};
+use crate::machine::guest::{
+    Components, Ending, Guest, GuestMemory, Input, Instance, QueryView, Unready, World,
+};
 use crate::machine::outbox::Origin;
 use crate::machine::outcome::{Context, HostCode, Outcome, OutcomeAt};
 use crate::machine::overlay::Write;
@@ -166,8 +168,7 @@ impl Shadow {
             Executor::Stored(stored) => return stored.apply_retrying(&self.applied, index, batch, view),
             Executor::Resident(resident, journal) => (resident, journal),
         };
-        let verdict = |resident: &mut Resident, offset| resident.plans().code_of(index, offset);
-        Past { journal, rows: &*self.rows }.apply(resident, (&self.applied, view), (index, batch), verdict)
+        Past { journal, rows: &*self.rows }.apply(resident, (&self.applied, view), (index, batch))
     }
 
     /// The rows after the last batch, without its events. While the view is held, the next batch copies the
@@ -481,5 +482,9 @@ impl Instance for Recorder<Box<dyn Instance>> {
 
     fn restore(&mut self, call_state: CallState) -> (CallState, Ending) {
         self.inner.restore(call_state)
+    }
+
+    fn memory(&mut self) -> Option<&mut dyn GuestMemory> {
+        self.inner.memory()
     }
 }

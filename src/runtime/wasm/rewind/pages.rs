@@ -114,6 +114,19 @@ impl Mapping {
         unsafe { self.advise(libc::MADV_DONTNEED) }
     }
 
+    /// Replaces the pages with a private mapping of a file that has the same size.
+    ///
+    /// # Safety
+    /// The caller must own the mapping, and nothing may refer to its bytes.
+    pub unsafe fn map_privately(self, file: &File) -> io::Result<()> {
+        let protection = libc::PROT_READ | libc::PROT_WRITE;
+        let flags = libc::MAP_PRIVATE | libc::MAP_FIXED | libc::MAP_NORESERVE;
+        // SAFETY: the caller's promises are passed on.
+        let start =
+            unsafe { libc::mmap(self.start().cast(), self.bytes, protection, flags, file.as_raw_fd(), 0) };
+        if start == libc::MAP_FAILED { Err(io::Error::last_os_error()) } else { Ok(()) }
+    }
+
     /// # Safety
     /// The effect of the advice must be safe for this mapping.
     pub(super) unsafe fn advise(self, advice: i32) -> io::Result<()> {

@@ -16,6 +16,7 @@ use crate::error::{Error, Fault};
 use crate::id::Index;
 use crate::machine::batch::{AppliedState, Batch};
 use crate::machine::failed_inputs::FailedInputs;
+use crate::machine::resident::image::Image;
 use crate::machine::resident::{Halt, History, Replacement, Resident, Saved, Sink};
 use crate::machine::view::MemoryView;
 use crate::node::replica::machine::{Machine, QueryExecutor, halt_error};
@@ -113,7 +114,7 @@ impl<'a> FirstState<'a> {
 impl History for FirstState<'_> {
     fn saved(&self) -> Result<Option<Saved>, Fault> {
         let state = Box::new(Cursor::new(self.state.clone()));
-        Ok(Some(Saved { head: self.applied_state, rows: self.rows.clone(), state }))
+        Ok(Some(Saved { head: self.applied_state, rows: self.rows.clone(), state, image: Image::default() }))
     }
 
     fn batches(&self, after: Index, up_to: Index) -> Result<Vec<(Index, Batch)>, Fault> {

@@ -99,7 +99,7 @@ impl Backups {
             )))
         };
         let proof = if options.accepts_data_loss {
-            resident(settings).follow(None, &history, applied_state.index).map(|_| None)
+            resident(settings).rebuild_at(&history, applied_state.index).map(|_| None)
         } else {
             // As much time as the replica will have: the former cluster may have had a higher limit.
             settings.snapshot *= REPLAY_BUDGET_FACTOR;

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use super::{Health, listed};
 use crate::error::Error;
 use crate::id::Digest;
+use crate::machine::settings::Setting;
 use crate::machine::versions::{GuardAlarm, History, Safeguards, progress_row};
 use crate::messages::HealthCheck;
 use crate::node::replica::machine::OpenMachine;
@@ -19,6 +20,26 @@ use crate::node::tables::unconverted_rows;
 /// An older crash of a query is not reported.
 const QUERY_CRASH_AGE_MS_MAX: u64 = 60 * 60 * 1_000;
 
+/// Warns of a resident machine that has taken three quarters of its memory.
+fn memory_problem(name: &str, bytes: u64, bytes_max: u64) -> Option<HealthCheck> {
+    if bytes == 0 || bytes < bytes_max / 4 * 3 {
+        return None;
+    }
+    let remedy = match Setting::MEMORY_BYTES.max {
+        most if bytes_max >= most => "no machine can have more, so split it".into(),
+        most => {
+            let raised_mib = (2 * bytes.max(bytes_max)).min(most) >> 20;
+            format!("raise the limit with `statehouse machine set {name} memory_bytes={raised_mib}MiB`")
+        }
+    };
+    let problem = format!(
+        "{name} has taken {} of its {} MiB of memory, and a command that needs more will crash: {remedy}",
+        bytes >> 20,
+        bytes_max >> 20
+    );
+    Some(HealthCheck { name: "machine_memory".into(), problem, fails: false })
+}
+
 impl Health {
     /// The checks of modules that find a problem. They are no part of [`checks`](Health::checks), because
     /// they say nothing about this node. Blocks.
@@ -27,10 +48,12 @@ impl Health {
         let mut found: BTreeMap<String, (HealthCheck, Vec<String>)> = BTreeMap::new();
         for machine in self.registry.all().iter() {
             let (name, Ok(open)) = (&machine.record.name, &machine.open) else { continue };
+            let memory_bytes = open.replica.usage.lock().memory_bytes;
             let of_replica = [
                 self.crashed_query(name, open, QueryFailure::Trapped),
                 self.crashed_query(name, open, QueryFailure::Exhausted),
                 self.snapshot_problem(name, open),
+                memory_problem(name, memory_bytes, machine.memory_bytes_max()),
             ];
             let of_state = self.state_problems(name, open).unwrap_or_default();
             for check in of_replica.into_iter().chain(of_state).flatten() {

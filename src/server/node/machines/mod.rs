@@ -74,6 +74,7 @@ impl Machines {
         self.router.check_disks()?;
         if let Some(settings) = &settings {
             check_world(settings, self.modules.find_module(module).await?.world)?;
+            self.check_memory(settings, self.config.memory_bytes_max).await?;
         }
         let record = MachineRecord {
             creator: requester.name().to_owned(),

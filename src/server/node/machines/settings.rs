@@ -11,6 +11,7 @@ use crate::machine::settings::Settings;
 use crate::machine::versions::VersionAct;
 use crate::messages::{MachineInfo, World};
 use crate::node::module_cache::builtin::{is_kv, kv_modules};
+use crate::node::replica::machine::memory_bytes_max;
 use crate::node::requester::Requester;
 use crate::time;
 
@@ -21,12 +22,25 @@ pub(super) fn check_world(change: &Settings, world: World) -> Result<(), Error> 
     }
     Err(Error::Invalid(
         "the setting `state_bytes_max` is for machines of the world `stored`: this one keeps its state in \
-         its own memory, which `guests.memory_bytes_max` limits"
+         its own memory, which the setting `memory_bytes` limits"
             .into(),
     ))
 }
 
 impl Machines {
+    /// Checks a new limit on the memory of a machine that was created with `least_bytes`.
+    pub(super) async fn check_memory(&self, change: &Settings, least_bytes: usize) -> Result<(), Error> {
+        let Some(bytes) = change.memory_bytes.filter(|bytes| *bytes > 0) else { return Ok(()) };
+        self.catalog.check_version(ClusterVersion::IMAGES, "settings of a machine's memory").await?;
+        if bytes >= least_bytes as u64 {
+            return Ok(());
+        }
+        Err(Error::Invalid(format!(
+            "memory_bytes cannot be {bytes}: it can only raise the {least_bytes} bytes that the machine gets \
+             at its creation, from `guests.memory_bytes_max`"
+        )))
+    }
+
     /// Gives a machine a new secret seed for its random numbers. Returns the index of that change.
     pub async fn seed_random(&self, requester: &Requester, name: &str) -> Result<Index, Error> {
         let group = self.router.find_ready(name).await?.record.group();
@@ -88,6 +102,16 @@ impl Machines {
         change.check().map_err(Error::Invalid)?;
         let found = self.router.find_ready(name).await?;
         check_world(&change, found.world)?;
+        self.check_memory(&change, memory_bytes_max(&found.record)?).await?;
+        if let (Some(bytes), World::Resident) = (change.memory_bytes, found.world)
+            && let Some(present) = self.router.settings_of(&found, Index(0)).await?.memory_bytes
+            && bytes.max(memory_bytes_max(&found.record)? as u64) < present
+        {
+            return Err(Error::Invalid(format!(
+                "the memory of the resident machine {name:?} never shrinks, so memory_bytes must stay at \
+                 least {present}"
+            )));
+        }
         let applied =
             self.router.propose(requester, found.record.group(), Act::Configure(change).into()).await?;
         match applied.outcome {

@@ -35,6 +35,8 @@ pub struct MachineUsage {
     /// The bytes of the applied batches.
     pub batch_bytes: u64,
     pub state_bytes: u64,
+    /// The memory of a resident machine's instance after its last batch; 0 if it is unknown.
+    pub memory_bytes: u64,
     pub watches: u64,
     /// The bytes of the state that is kept from before the last upgrade.
     pub kept_bytes: u64,

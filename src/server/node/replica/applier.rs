@@ -547,7 +547,7 @@ impl Applier {
         replica: &Replica,
         context: &NodeContext,
     ) -> Result<Applied, ApplyError> {
-        let (view, replay) = (self.view.clone(), ReplaySource::with_standby(context, replica));
+        let (view, replay) = (self.view.clone(), ReplaySource::of(context, replica.group));
         let applied = match (&mut self.executor, speculated) {
             (Executor::Stored(stored), Some(result)) => stored.accept(index, result),
             (executor, _) => {
@@ -557,6 +557,11 @@ impl Applier {
             }
         };
         replica.usage.lock().fuel += take_fuel_used();
+        if let Executor::Resident(resident) = &mut self.executor
+            && let Some(bytes) = resident.memory_bytes()
+        {
+            replica.usage.lock().memory_bytes = bytes;
+        }
         let mut applied = applied?;
         let refused = match self.verdicts.permit(index, replica.leading_term(), applied.one_by_one) {
             Permission::Granted => {

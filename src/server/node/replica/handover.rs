@@ -17,6 +17,7 @@ use crate::error::Error;
 use crate::id::{Digest, Index};
 use crate::machine::batch::{AppliedState, Upgrade};
 use crate::machine::guest::{Components, Guest, Unready};
+use crate::machine::resident::image::Image;
 use crate::machine::resident::{
     Halt, History, Probes, Replacement, Replayed, Resident, RoundTrip, Saved, Sink,
 };
@@ -178,7 +179,7 @@ impl Trial<'_> {
             return Ok(HandoverAnswer::default());
         }
         let mut other = self.other();
-        let at = other.follow(None, &self.history, index).map_err(halt_error)?;
+        let at = other.rebuild_at(&self.history, index).map_err(halt_error)?;
         let state_hash = write(&mut other, at).and_then(|written| {
             let is_stable = self.prove(&mut other, &written)?.is_stable;
             Ok(is_stable.then(|| blake3::hash(&written.state).as_bytes().to_vec()))
@@ -203,7 +204,7 @@ impl Trial<'_> {
 
     fn saved(&self, written: &Written) -> Saved {
         let state = Box::new(Cursor::new(written.state.clone()));
-        Saved { head: written.applied, rows: written.rows.clone(), state }
+        Saved { head: written.applied, rows: written.rows.clone(), state, image: Image::default() }
     }
 }
 

@@ -9,9 +9,9 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use super::calls::{CallKind, QueryRun};
+use super::replay_cost::ReplayCost;
 use super::replay_source::ReplaySource;
 use super::snapshot_findings::{Finding, way_out};
-use super::standby::ReplayCost;
 use super::{ReadState, Replica};
 use crate::catalog::MachineRecord;
 use crate::error::{Error, Fault};
@@ -306,6 +306,16 @@ impl Machine {
         settings.and_then(|settings| settings.input_fuel).unwrap_or(self.record.input_fuel)
     }
 
+    /// The most memory of an instance, as far as this node knows.
+    pub fn memory_bytes_max(&self) -> u64 {
+        self.memory_with(self.settings())
+    }
+
+    fn memory_with(&self, settings: Option<Settings>) -> u64 {
+        let raised = settings.and_then(|settings| settings.memory_bytes).unwrap_or(0);
+        raised.max(memory_bytes_max(&self.record).unwrap_or_default() as u64)
+    }
+
     /// Describes the machine with these settings, which may come from another node.
     pub fn info_with(&self, settings: Option<Settings>) -> MachineInfo {
         MachineInfo {
@@ -316,7 +326,7 @@ impl Machine {
             created: LogTime(self.record.created_ms),
             input_fuel: self.fuel_with(settings),
             engine: engine::fingerprint(&EngineSettings::default()),
-            memory_bytes_max: memory_bytes_max(&self.record).unwrap_or_default() as u64,
+            memory_bytes_max: self.memory_with(settings),
             replica: self.replica_info(),
             replicas: self.record.replicas.iter().map(|replica| replica.node()).collect(),
             replicas_wanted: self.record.replicas_wanted,
@@ -349,6 +359,7 @@ impl Machine {
             hash: applied_state.hash,
             halted,
             state_bytes: size.map(|size| size.bytes),
+            memory_bytes: replica.ok().map(|it| it.usage.lock().memory_bytes).filter(|bytes| *bytes > 0),
             rewinds: counts.map_or(0, |counts| counts.rewinds()),
             fresh_instances: counts.map(|counts| counts.fresh()).unwrap_or_default(),
         })

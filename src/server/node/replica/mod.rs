@@ -17,7 +17,7 @@
 //! - `leader_wait`: holds requests while their group has no leader
 //! - `outbox_signal`: wakes the task that delivers timers, messages and webhooks
 //! - `replay_source`: what resident machines are rebuilt from; `recent`: the last batches and states
-//! - `standby`: an instance that spares them most of that; `snapshot_trial`: proves their snapshots
+//! - `replay_cost`: measures that work; `snapshot_trial`: proves their snapshots
 //! - `snapshot_findings`: what those proofs have found; `handover`: tries a change of their module
 //! - `query_crashes`: the queries that crashed here; `table_versions`: finds rows that a module cannot read
 //! - `recovery`: finishes snapshot installs after a crash; `calls`: the output and the figures of calls
@@ -56,12 +56,12 @@ pub(in crate::node) mod read_tracker;
 pub(in crate::node) mod recent;
 pub(in crate::node) mod recovery;
 pub(in crate::node) mod registry;
+pub(in crate::node) mod replay_cost;
 pub(in crate::node) mod replay_source;
 mod shortcuts;
 pub(in crate::node) mod sizes;
 pub(in crate::node) mod snapshot_findings;
 pub(in crate::node) mod snapshot_trial;
-pub(in crate::node) mod standby;
 pub(in crate::node) mod stored_queries;
 pub(in crate::node) mod sweep;
 mod table_versions;
@@ -96,7 +96,6 @@ use crate::node::replica::read_time::ReadClock;
 use crate::node::replica::read_tracker::{TrackerSlot, Written};
 use crate::node::replica::recent::Window;
 use crate::node::replica::snapshot_findings::{SnapshotFindings, UNRESTORABLE};
-use crate::node::replica::standby::Standby;
 use crate::node::replica::workers::fairness::Pass;
 use crate::priority;
 use crate::raft::{ReadPoint, Role, RoleChange, SnapshotHead};
@@ -220,7 +219,6 @@ pub struct Replica {
     /// Wakes the task that serves the outbox while this replica leads.
     pub(in crate::node) outbox: OutboxSignal,
     pub(in crate::node) query_crashes: QueryCrashes,
-    pub(in crate::node) standby: Standby,
     pub(in crate::node) snapshot_findings: SnapshotFindings,
     pub(in crate::node) standing: Standing,
 }
@@ -229,7 +227,7 @@ thread_safe!(Replica: group, queue, taken, sweeps, heavy_until_ms, bytes_until_m
     read_state, applied, is_awaited, role, time, is_cut_off,
     applied_term, halted, left_leadership_ms, missing_module,
     backlog, exempt_until_ms, installs, forks, steps, recent, hub, tracker, usage, calls,
-    query_crashes, outbox, standby, snapshot_findings, standing, busy, lookahead);
+    query_crashes, outbox, snapshot_findings, standing, busy, lookahead);
 
 /// Why a machine is not served here.
 #[derive(Clone)]
@@ -289,7 +287,6 @@ impl Replica {
             lookahead: OnceLock::new(),
             outbox: OutboxSignal::default(),
             query_crashes: QueryCrashes::default(),
-            standby: Standby::default(),
             snapshot_findings: SnapshotFindings::default(),
             standing: Standing::default(),
         }

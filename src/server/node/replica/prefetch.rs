@@ -105,6 +105,7 @@ impl Lookahead {
         let Some((mut guest, _permit)) = spare else { return };
         let mut applied = state.applied;
         applied.settings.input_fuel = Some(TRIAL_FUEL);
+        applied.settings.memory_bytes = None;
         // A session would refuse a number whose predecessors still wait.
         let operations = vec![Operation { numbered: None, ..operation.clone() }];
         let alone = Batch { operations, begins_term: false, time_ms: batch.time_ms, version: batch.version };

@@ -58,7 +58,7 @@ impl OpenMachine {
         };
         self.with_history(context, resident, |history| {
             let (applied, view, saved) = match history.saved()? {
-                Some(Saved { head: applied, rows, mut state }) => {
+                Some(Saved { head: applied, rows, mut state, .. }) => {
                     let mut saved = Vec::new();
                     let read = state.read_to_end(&mut saved);
                     read.map_err(|e| Fault::new(format!("cannot read the machine's snapshot: {e}")))?;

@@ -9,11 +9,10 @@ use crate::error::{Error, Fault, REPAIR};
 use crate::id::{GroupId, Index};
 use crate::machine::batch::Batch;
 use crate::machine::failed_inputs::{self, FailedInputs};
-use crate::machine::resident::{History, Replacement, Replayed, Saved, stand_ins};
+use crate::machine::resident::image::{self, Image};
+use crate::machine::resident::{History, Replacement, Saved, stand_ins};
 use crate::machine::view::MemoryView;
-use crate::node::replica::Replica;
 use crate::node::replica::context::NodeContext;
-use crate::node::replica::standby::Standby;
 use crate::storage::snapshot::SnapshotReader;
 
 /// Bytes of entries read from the log at a time.
@@ -23,32 +22,30 @@ const PAGE_BYTES: usize = 1 << 20;
 pub struct ReplaySource<'a> {
     context: &'a NodeContext,
     group: GroupId,
-    standby: Option<&'a Standby>,
 }
 
 impl<'a> ReplaySource<'a> {
     /// The replay source for the machine of `group`.
     pub fn of(context: &'a NodeContext, group: GroupId) -> ReplaySource<'a> {
-        ReplaySource { context, group, standby: None }
-    }
-
-    /// The same for a rebuild that may use up the replica's standby instance.
-    pub fn with_standby(context: &'a NodeContext, replica: &'a Replica) -> ReplaySource<'a> {
-        ReplaySource { context, group: replica.group, standby: Some(&replica.standby) }
+        ReplaySource { context, group }
     }
 }
 
-/// Reads the host's rows of a snapshot, and leaves the guest's data to be streamed.
+/// Reads the host's rows and the image of a snapshot, and leaves the guest's data to be streamed.
 pub fn read_saved(opened: Result<SnapshotReader, Error>) -> Result<Saved, Fault> {
     let mut reader = opened.map_err(|why| Fault::new(why.to_string()))?;
-    let mut rows = MemoryView::default();
+    let (mut rows, mut image) = (MemoryView::default(), Image::default());
     let read = reader.rows(&mut |table, key, value| {
-        rows.put(table, key.to_vec(), Some(Bytes::copy_from_slice(value)));
+        if image::has_row(table, key) {
+            image.push(key, value);
+        } else {
+            rows.put(table, key.to_vec(), Some(Bytes::copy_from_slice(value)));
+        }
         Ok(())
     });
     read.map_err(|why| Fault::new(why.to_string()))?;
     let applied_state = reader.header().head;
-    Ok(Saved { head: applied_state, rows, state: Box::new(reader.guest()) })
+    Ok(Saved { head: applied_state, rows, state: Box::new(reader.guest()), image })
 }
 
 impl History for ReplaySource<'_> {
@@ -98,9 +95,5 @@ impl History for ReplaySource<'_> {
 
     fn stand_ins(&self) -> Result<BTreeMap<Index, Replacement>, Fault> {
         stand_ins::read(&*self.context.state.view(self.group))
-    }
-
-    fn take_standby(&self) -> Option<Replayed> {
-        self.standby?.take()
     }
 }

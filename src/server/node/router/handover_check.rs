@@ -28,7 +28,7 @@ impl Router {
         if !machine.replica().is_some_and(|replica| replica.is_leader()) {
             return Ok(());
         }
-        let _of_node = self.long_queries.acquire_many(super::long_query_permits(&self.config)).await;
+        let _of_node = self.long_queries.acquire_many(super::long_query_permits(&machine)).await;
         let (name, context) = (machine.record.name.clone(), self.context.clone());
         let rehearse = move || -> Result<Result<(), Halt>, Error> {
             let parts = machine.serving()?;

@@ -19,8 +19,7 @@ impl Router {
         (turn, kind): (Option<WorkTurn>, WorkKind),
         query: impl FnOnce(&OpenMachine, &NodeContext) -> Result<T, Error> + Send + 'static,
     ) -> Result<Result<T, Error>, Error> {
-        let of_node =
-            self.long_queries.clone().acquire_many_owned(super::long_query_permits(&self.config)).await;
+        let of_node = self.long_queries.clone().acquire_many_owned(super::long_query_permits(machine)).await;
         let (machine, context) = (machine.clone(), self.context.clone());
         let now_ms = context.clock.elapsed_ns() / 1_000_000;
         // All queries of a resident machine run here, also the light ones.

@@ -105,9 +105,9 @@ const LONG_QUERIES_MAX: usize = 8;
 const LONG_QUERY_PERMITS: usize = 840;
 
 /// The permits of one long query. As many run as fit into half of the present budget of memory, if each takes
-/// all that an instance may have.
-fn long_query_permits(config: &NodeConfig) -> u32 {
-    let queries_max = memory::budget_bytes() / 2 / config.memory_bytes_max.max(1);
+/// all that an instance of its machine may have.
+fn long_query_permits(machine: &Machine) -> u32 {
+    let queries_max = memory::budget_bytes() / 2 / machine.memory_bytes_max().max(1) as usize;
     (LONG_QUERY_PERMITS / queries_max.clamp(1, LONG_QUERIES_MAX)) as u32
 }
 

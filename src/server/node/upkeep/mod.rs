@@ -3,7 +3,6 @@
 //! # Layout
 //! - `periodic`: the threads
 //! - `checkpoint`: flushes state and truncates the log; `resident_snapshots`: snapshots resident machines
-//! - `standbys`: lets their standby instances follow the log
 //! - `snapshot_transfer`: sends snapshots to replicas that are behind the log
 //! - `retention`: trims event history; `log_expiry`: removes old entries from the logs of quiet machines
 //! - `deadlines`: finds expired idempotency keys, unfinished rollbacks, and kept states whose time is over
@@ -22,4 +21,3 @@ pub(in crate::node) mod periodic;
 pub(in crate::node) mod resident_snapshots;
 pub(in crate::node) mod retention;
 pub(in crate::node) mod snapshot_transfer;
-pub(in crate::node) mod standbys;

@@ -18,10 +18,10 @@ use crate::machine::resident::{History, Replayed, Resident, RoundTrip};
 use crate::node::replica::context::NodeContext;
 use crate::node::replica::machine::{Machine, OpenMachine, QueryExecutor, ResidentQueries};
 use crate::node::replica::registry::Registry;
+use crate::node::replica::replay_cost::ReplayCost;
 use crate::node::replica::replay_source::{ReplaySource, read_saved};
 use crate::node::replica::snapshot_findings::{Finding, way_out};
 use crate::node::replica::snapshot_trial::{self, Flaw, TrialError};
-use crate::node::replica::standby::ReplayCost;
 use crate::node::replica::{ReadState, Replica};
 use crate::storage::snapshot::{Header, Kind, SealedSnapshot};
 
@@ -29,7 +29,7 @@ use crate::storage::snapshot::{Header, Kind, SealedSnapshot};
 const REPLAY_FUEL: u64 = 2_000_000_000;
 /// A replay may cost this much more for each byte of the last snapshot, so that large states are written
 /// seldom.
-const FUEL_PER_SAVED_BYTE: u64 = 100;
+const FUEL_PER_SAVED_BYTE: u64 = 50;
 /// After an attempt, a machine waits for this multiple of the time that saving and proving took.
 const REST_FACTOR: u64 = 3;
 /// A failed attempt is followed by a replay of the whole log since the last snapshot, so it rests longer.
@@ -93,9 +93,8 @@ impl Snapshotter {
         }
         let entries = applied.index.0.saturating_sub(last.index.max(resident.saved()).0);
         let cost = ReplayCost::of(replica).since(last.cost.max(*resident.cost_at_save.lock()));
-        let is_long = entries >= self.entries
-            || cost.fuel() >= REPLAY_FUEL + FUEL_PER_SAVED_BYTE * last.saved_bytes
-            || replica.standby.is_in_demand();
+        let is_long =
+            entries >= self.entries || cost.fuel() >= REPLAY_FUEL + FUEL_PER_SAVED_BYTE * last.saved_bytes;
         let is_retry = has_failed && now_ms >= last.ended_ms + RETRY_MS;
         (entries > 0 && is_long || is_retry) && now_ms >= last.rest_until_ms
     }
@@ -222,7 +221,6 @@ fn save_timed(
         *begun_ms = context.clock.now().monotonic_ms;
         write_and_prove(&mut executor, at, header(replica, resident, &read_state), context)
     });
-    replica.standby.reset_demand();
     replica.check_not_replaced(&installs, context)?;
     let (pending, round_trip) = match written {
         Ok(proved) => proved,
@@ -287,17 +285,15 @@ fn header(replica: &Replica, resident: &ResidentQueries, read_state: &ReadState)
     }
 }
 
-/// Writes the state of an instance to a file, and restores it from there.
+/// Writes the image and the saved bytes of an instance to a file, and restores the bytes from there.
 fn write_and_prove(
     executor: &mut Resident,
-    at: Replayed,
+    mut at: Replayed,
     header: Header,
     context: &NodeContext,
 ) -> Result<(SealedSnapshot, RoundTrip), TrialError> {
     let mut writer = context.snapshots.create_proved(&header)?;
-    for (table, key, value) in at.rows().rows() {
-        writer.put(table, key, value)?;
-    }
+    executor.write_rows(&mut at, &mut |table, key, value| writer.put(table, key, value))?;
     let probes = snapshot_trial::save(executor, at, Box::new(writer.guest()))?;
     let sealed = writer.seal()?;
     let round_trip = snapshot_trial::prove(executor, read_saved(sealed.read())?, &probes)?;

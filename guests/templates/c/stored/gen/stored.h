@@ -249,7 +249,7 @@ typedef struct statehouse_machine_types_input_t {
 #define STATEHOUSE_MACHINE_TYPES_INPUT_UPGRADED 3
 
 // Rejects an input or a query. The client receives the code and the message. The host undoes the input's writes,
-// events and changes to leases, but not changes to a resident machine's memory. Code 0 counts as a trap,
+// events and changes to leases, and its changes to a resident machine's memory. Code 0 counts as a trap,
 // because some languages turn every uncaught exception into it.
 typedef struct statehouse_machine_types_refusal_t {
   uint32_t   code;

@@ -107,7 +107,7 @@ func MakeInputUpgraded(value Upgrade) Input {
 }
 
 // Rejects an input or a query. The client receives the code and the message. The host undoes the input's writes,
-// events and changes to leases, but not changes to a resident machine's memory. Code 0 counts as a trap,
+// events and changes to leases, and its changes to a resident machine's memory. Code 0 counts as a trap,
 // because some languages turn every uncaught exception into it.
 type Refusal struct {
 	Code    uint32

@@ -2,7 +2,7 @@
 
 use crate::error::Fault;
 use crate::machine::call::CallState;
-use crate::machine::guest::{Ending, Guest, Input, Instance, QueryView};
+use crate::machine::guest::{Ending, Guest, GuestMemory, Input, Instance, QueryView};
 use crate::machine::outcome::Context;
 
 /// A guest, or one of its instances, whose reads of a snapshot are short.
@@ -45,5 +45,9 @@ impl Instance for ShortReads<Box<dyn Instance>> {
 
     fn restore(&mut self, call_state: CallState) -> (CallState, Ending) {
         self.0.restore(call_state.with_short_reads())
+    }
+
+    fn memory(&mut self) -> Option<&mut dyn GuestMemory> {
+        self.0.memory()
     }
 }

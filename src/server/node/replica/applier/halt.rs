@@ -258,7 +258,6 @@ impl Applier {
         if let Some(on_change) = &self.on_change {
             on_change(Changed::All)?;
         }
-        replica.standby.discard();
         replica.snapshot_findings.clear(replica);
         let runs = self.rebuild_instance(replica, context);
         replica.calls.skip_to(self.applied_state.index);

@@ -12,6 +12,7 @@ use crate::machine::batch::{AppliedState, Batch};
 use crate::machine::failed_inputs::{self, FailedInputs};
 use crate::machine::guest::World;
 use crate::machine::outcome::OutcomeAt;
+use crate::machine::resident::image::Image;
 use crate::machine::resident::{History, Reader, Resident, Saved, Sink};
 use crate::machine::scripted_guest::{Memory, ScriptedGuest, text_of};
 use crate::machine::stored::Stored;
@@ -43,7 +44,7 @@ impl History for Source<'_> {
     fn saved(&self) -> Result<Option<Saved>, Fault> {
         let (State { applied, rows }, memory) = self.0;
         let state = Box::new(Cursor::new(memory.clone()));
-        Ok(Some(Saved { head: *applied, rows: MemoryView::clone(rows), state }))
+        Ok(Some(Saved { head: *applied, rows: MemoryView::clone(rows), state, image: Image::default() }))
     }
 
     fn batches(&self, after: Index, up_to: Index) -> Result<Vec<(Index, Batch)>, Fault> {
