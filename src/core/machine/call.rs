@@ -19,7 +19,7 @@ use crate::machine::guest::QueryView;
 use crate::machine::isolation::{ISOLATION_ROW, InstanceRule};
 use crate::machine::lease::{self, Lease, LeaseCounts};
 use crate::machine::observation::{Observation, QUESTION_PREFIX};
-use crate::machine::outbox::{Lineage, Origin, Siblings};
+use crate::machine::outbox::{Entry, Lineage, Origin, Siblings};
 use crate::machine::outcome::Context;
 use crate::machine::overlay::{Overlay, Write};
 use crate::machine::principal::Principal;
@@ -789,14 +789,14 @@ impl CallState {
         self.0.lineage = lineage;
     }
 
-    /// The lineage of the current call and its entries so far, if new entries get one.
-    pub(super) fn lineage(&mut self) -> Result<Option<(Lineage, &mut Siblings)>, Fault> {
-        let Some(lineage) = self.0.lineage else { return Ok(None) };
+    /// The lineage of the next entry that the current call adds to the outbox; empty if there is none.
+    pub(super) fn next_lineage(&mut self, entry: &Entry) -> Result<Bytes, Fault> {
+        let Some(lineage) = self.0.lineage else { return Ok(Bytes::new()) };
         // Only a secret seed tells the keys of this machine from those of another cluster's.
         if self.0.version < ClusterVersion::LINEAGES || self.random_key(RandomKey::default)?.is_none() {
-            return Ok(None);
+            return Ok(Bytes::new());
         }
-        Ok(Some((lineage, &mut self.0.siblings)))
+        Ok(lineage.of_entry(entry, &mut self.0.siblings))
     }
 
     pub(super) fn time_ms(&self) -> u64 {

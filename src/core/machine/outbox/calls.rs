@@ -102,8 +102,8 @@ impl CallState {
         if entry.payload.len().max(entry.reply.as_ref().map_or(0, Bytes::len)) > PAYLOAD_BYTES_MAX {
             return Ok(Err(SendFailure::TooLarge));
         }
-        let summary = self.outbox().summary()?.unwrap_or_default();
-        if summary.bytes + entry.bytes() > self.outbox_bytes_max()
+        let used = self.outbox().summary()?.map_or(0, |summary| summary.bytes);
+        if used + entry.bytes() > self.outbox_bytes_max()
             || entry.kind() == Kind::Timer && !self.admit_timer()?
             || !self.admit_outbox_bytes(entry.bytes())?
         {
@@ -111,16 +111,7 @@ impl CallState {
         }
         self.charge_write(entry.bytes() as usize)?;
         let (created_ms, owner) = (self.time_ms(), self.owner());
-        let fields =
-            self.lineage()?.map(|(own, siblings)| own.of_entry(summary.last_id + 1, &entry, siblings));
-        let (lineage, first) = fields.unwrap_or_default();
-        // The call may have cancelled the first entry.
-        if let Some((id, lineage)) = first
-            && let Some(first) = self.outbox().find(id)?
-        {
-            self.outbox().remove(&first)?;
-            self.outbox().insert(Entry { lineage, ..first })?;
-        }
+        let lineage = self.next_lineage(&entry)?;
         Ok(Ok(self.outbox().insert(Entry { created_ms, owner, lineage, ..entry })?))
     }
 

@@ -2,11 +2,12 @@
 //!
 //! A restore loses the latest commands, and their clients may send them again. The services that the lost
 //! history has called must then see the same idempotency keys, although times and ids differ. So the lineage
-//! of an entry derives from the caller, the command's key and arguments, and the entry's endpoint. Timers,
-//! replies and messages hand their lineage on in the same way.
+//! of an entry derives from the caller, the command's key and arguments, the entry's endpoint, and its
+//! position among the input's entries to that endpoint. Timers, replies and messages hand their lineage on in
+//! the same way.
 //!
-//! The content counts only where an endpoint gets many entries from one command: in a list, or in a loop of
-//! timers or replies. After a restore those may concern other things, which a service must not drop.
+//! In recurring work, the content takes the place of the position. A schedule, or a loop of timers or
+//! replies, sends whatever is due. After a restore that is something else, which a service must not drop.
 //!
 //! Promises: two entries have the same lineage only if a command has run twice with the same key and the same
 //! arguments, and has sent both to the same endpoint.
@@ -20,10 +21,11 @@ use super::entry::{Entry, Receipt};
 use super::request::HttpRequest;
 use crate::machine::batch::{Act, Operation};
 use crate::machine::idempotency::field::KeyField;
+use crate::machine::triggers::Trigger;
 
 const HASH_BYTES: usize = 15;
 
-/// A chain of entries that is longer than this counts as a loop.
+/// A chain of entries that is longer than this counts as recurring work.
 const GENERATIONS_MAX: u8 = 4;
 
 type Hash = [u8; HASH_BYTES];
@@ -31,19 +33,14 @@ type Hash = [u8; HASH_BYTES];
 /// The lineage of an input or an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::machine) struct Lineage {
-    /// The length of the chain of entries since the command.
+    /// The length of the chain of entries since the command. That of a schedule begins at the limit.
     generation: u8,
     hash: Hash,
 }
 
-/// The entries of one input so far.
+/// Counts the equal entries of one input.
 #[derive(Clone, Debug, Default)]
-pub(in crate::machine) struct Siblings {
-    /// For each endpoint that has only one entry: its id, and its field as an item of a list.
-    endpoints: BTreeMap<Hash, Option<(u64, Bytes)>>,
-    /// The number of entries with each content.
-    contents: BTreeMap<Hash, u32>,
-}
+pub(in crate::machine) struct Siblings(BTreeMap<Hash, u32>);
 
 impl Lineage {
     /// `None` unless the operation is a command with a key, an event of a hook, or an occurrence.
@@ -54,10 +51,12 @@ impl Lineage {
         }
 
         // A key may be used for other arguments once it has expired. A fingerprint stands for the arguments.
-        let key = KeyField::of(operation).key();
+        let field = KeyField::of(operation);
+        let key = field.key();
         let arguments = key.fingerprint.as_ref().map_or(&command[..], |hash| hash.as_bytes());
         let hash = hash_of(&[operation.account().as_bytes(), key.text.as_bytes(), arguments]);
-        Some(Lineage { generation: 0, hash })
+        let is_scheduled = matches!(field, KeyField::Trigger(_, Trigger::Occurrence { .. }));
+        Some(Lineage { generation: if is_scheduled { GENERATIONS_MAX } else { 0 }, hash })
     }
 
     /// Reads the field of an entry or a message. `None` if the field is empty.
@@ -66,37 +65,21 @@ impl Lineage {
         Some(Lineage { generation, hash: hash.try_into().ok()? })
     }
 
-    /// The field of the entry that an input with this lineage adds under `id`. If that is the second one to
-    /// its endpoint, also returns the id and the new field of the first.
-    pub fn of_entry(self, id: u64, entry: &Entry, siblings: &mut Siblings) -> (Bytes, Option<(u64, Bytes)>) {
-        // The deadline depends on the time.
-        let request = HttpRequest { deadline_ms: 0, ..entry.request.as_deref().cloned().unwrap_or_default() };
-        let route = HttpRequest {
-            method: request.method.clone(),
-            path: request.path.clone(),
-            ..HttpRequest::default()
-        };
-        let endpoint = hash_of(&[
-            &self.hash,
-            &entry.kind.to_be_bytes(),
-            entry.target.as_bytes(),
-            &route.encode_to_vec(),
-        ]);
-
-        let content = hash_of(&[&endpoint, &entry.payload, &request.encode_to_vec()]);
-        let equals = *siblings.contents.entry(content).and_modify(|count| *count += 1).or_insert(0);
-
+    /// The field of the next entry that an input with this lineage adds.
+    pub fn of_entry(self, entry: &Entry, siblings: &mut Siblings) -> Bytes {
         let generation = self.generation.saturating_add(1);
-        let field = |hash: Hash| Bytes::from([&[generation][..], &hash].concat());
-        let as_item = field(hash_of(&[&content, &equals.to_be_bytes()]));
-        match siblings.endpoints.get_mut(&endpoint) {
-            Some(first) => (as_item, first.take()),
-            None if generation > GENERATIONS_MAX => (as_item, None),
-            None => {
-                siblings.endpoints.insert(endpoint, Some((id, as_item)));
-                (field(endpoint), None)
-            }
-        }
+        let whole = entry.request.as_deref().cloned().unwrap_or_default();
+        let (request, payload) = if generation > GENERATIONS_MAX {
+            // The deadline depends on the time.
+            (HttpRequest { deadline_ms: 0, ..whole }, &entry.payload[..])
+        } else {
+            (HttpRequest { method: whole.method, path: whole.path, ..HttpRequest::default() }, &[][..])
+        };
+
+        let (kind, target) = (entry.kind.to_be_bytes(), entry.target.as_bytes());
+        let hash = hash_of(&[&self.hash, &kind, target, &request.encode_to_vec(), payload]);
+        let position = *siblings.0.entry(hash).and_modify(|position| *position += 1).or_insert(0);
+        [&[generation][..], &hash_of(&[&hash, &position.to_be_bytes()])].concat().into()
     }
 
     /// The lineage of a reply. Another outcome leads to other effects.
@@ -134,32 +117,33 @@ mod tests {
 
     fn lineages(input: Lineage, entries: &[Entry]) -> Vec<Bytes> {
         let mut siblings = Siblings::default();
-        let mut fields = Vec::new();
-        for (id, entry) in (0..).zip(entries) {
-            let (own, first) = input.of_entry(id, entry, &mut siblings);
-            first.into_iter().for_each(|(id, field)| fields[id as usize] = field);
-            fields.push(own);
-        }
-        fields
+        entries.iter().map(|entry| input.of_entry(entry, &mut siblings)).collect()
     }
 
     #[test]
     fn an_entry_repeats_its_lineage_at_its_endpoint_whatever_the_time() {
-        let first = lineages(COMMAND, &[request("charges", "at 1")]);
-        let again = lineages(COMMAND, &[request("customers", "new"), request("charges", "at 2")]);
+        let first = lineages(COMMAND, &[request("charges", "at 1"), request("charges", "fee at 1")]);
+        let again = lineages(
+            COMMAND,
+            &[request("customers", "new"), request("charges", "at 2"), request("charges", "fee at 2")],
+        );
 
-        assert_eq!(again[1], first[0]);
-        assert_ne!(again[0], first[0]);
+        assert_eq!(again[1..], first);
+        assert_eq!(BTreeSet::from_iter(again).len(), 3);
         assert_ne!(
-            lineages(COMMAND, &[Entry { target: "mail".into(), ..request("charges", "at 1") }]),
-            first
+            lineages(COMMAND, &[Entry { target: "mail".into(), ..request("charges", "at 1") }])[0],
+            first[0]
         );
     }
 
     #[test]
-    fn the_items_of_a_list_keep_their_lineages_when_the_list_changes() {
+    fn the_items_of_a_schedule_keep_their_lineages_when_others_are_due() {
+        let trigger = Trigger::Occurrence { previous_ms: 0, at_ms: 60_000 };
+        let command = Operation::from(Act::Command(Bytes::new()));
+        let operation = Operation { idempotency_key: trigger.to_field(), ..command };
+        let occurrence = Lineage::of_operation(&operation).unwrap();
         let list = |names: &[&'static str]| {
-            lineages(COMMAND, &Vec::from_iter(names.iter().map(|name| request("charges", name))))
+            lineages(occurrence, &Vec::from_iter(names.iter().map(|name| request("charges", name))))
         };
         let (first, again) = (list(&["ann", "cy", "cy"]), list(&["bob", "ann", "cy", "cy"]));
 
