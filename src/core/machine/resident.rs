@@ -9,7 +9,7 @@
 //! At an upgrade the present component saves the state; the new one restores it and then receives the upgrade
 //! as an input. If it refuses, the present instance goes on. Where the host cannot undo `save`, and before
 //! cluster version 12, a fresh instance of the present component restores the same bytes instead. A rollback
-//! does the same without the input, or restores the bytes that were saved for the upgrade.
+//! does the same without the input, or returns to the state that was kept at the upgrade.
 //!
 //! # Layout
 //! - `replay`: rebuilds an instance, and lets it follow the log; `reader`: the instance for queries
@@ -316,16 +316,19 @@ impl Resident {
             // The instance is one of the corrected module already.
             (Some(_), _) if batch.replacement().is_some() => {}
             (Some(present), Some(next)) if is_due && !settled.contains_key(&0) => {
-                let mut untouched = None;
+                let (mut untouched, mut image) = (None, Image::default());
                 if rollback.is_some_and(|rollback| rollback.with_state) {
-                    state = memory::read(&*view)?;
+                    (state, image) = memory::read(&*view)?;
                     drop(instance);
                 } else {
                     (state, untouched) =
                         transfer.save(instance, batch.version >= ClusterVersion::IMAGES.0)?;
                 }
                 instance = self.made(next, index, budget)?;
-                transfer.restore(instance.as_mut(), &state)?;
+                match instance.memory().filter(|_| image.is_of(self.stand_ins.resolve(next, index))) {
+                    Some(memory) => image.load(memory)?,
+                    None => transfer.restore(instance.as_mut(), &state)?,
+                }
                 former = Some((present, untouched));
             }
             // The machine does not exist yet: this batch may create its first instance.
@@ -339,7 +342,10 @@ impl Resident {
         }
         let mut applied =
             apply::resident(applied_state, index, batch, view.clone(), instance.as_mut(), settled)?;
-        memory::update(&mut applied.writes, &*view, &state)?;
+        let former_memory = former.as_mut().and_then(|(module, untouched)| {
+            Some((untouched.as_mut()?.memory()?, self.stand_ins.resolve(*module, index)))
+        });
+        memory::update(&mut applied.writes, &*view, &state, former_memory)?;
         // Only an upgrade fails here: a rollback that is due has no input that could.
         if let Some((former, untouched)) = former
             && !matches!(applied.outcomes[..], [OutcomeAt { outcome: Outcome::Ok(_), .. }])

@@ -144,6 +144,8 @@ impl Instance for ScriptedInstance {
 
     fn scale_budget(&mut self, factor: u32) {
         self.factor = factor;
+        // The instance that a resident machine keeps is the last to get this call.
+        self.show();
     }
 
     fn query(&mut self, mut call_state: CallState, view: QueryView, request: &[u8]) -> (CallState, Ending) {

@@ -41,6 +41,12 @@ fn forgetful_guest(directory: &Path) -> String {
     write_file(directory, "forgetful.wasm", resident(&guest_text(items, apply, query)))
 }
 
+/// The same guest with another digest.
+fn other_module(directory: &Path) -> String {
+    let bytes = std::fs::read(forgetful_guest(directory)).unwrap();
+    write_file(directory, "copy.wasm", [bytes, b"\0\x05\x04copy".into()].concat())
+}
+
 /// A plain process that runs only the accepted commands.
 #[derive(Default)]
 struct Model {
@@ -134,10 +140,34 @@ fn a_refused_upgrade_keeps_the_memory() {
     let (node, mut model) = start();
     model.send(&node, "a b");
     let folder = directory();
-    let module = [std::fs::read(forgetful_guest(folder.path())).unwrap(), b"\0\x05\x04copy".into()].concat();
-    let module = write_file(folder.path(), "copy.wasm", module);
+    let module = other_module(folder.path());
 
     run(&node, &format!("machine upgrade m --module {module} --argument no --force")).failed(1, &["refus"]);
+    model.send(&node, "c");
+    model.check(&node);
+    model.check(&node.kill_and_restart(&[]));
+}
+
+#[test]
+fn an_upgrade_names_a_query_whose_state_save_forgets_and_a_rollback_returns_that_state() {
+    let (node, mut model) = start();
+    model.send(&node, "a b");
+    model.check(&node);
+    let folder = directory();
+    let module = other_module(folder.path());
+
+    let answers = format!(r#"the query "state" answers "{}", but "aaaaaaaa""#, model.answer());
+    let upgrade = format!("machine upgrade m --module {module}");
+    run(&node, &upgrade).failed(1, &[&answers, "--accept-data-loss"]);
+    run(&node, &format!("machine rehearse m --module {module}")).failed(1, &[]);
+    model.check(&node);
+    run(&node, &format!("{upgrade} --accept-data-loss")).ok();
+    Model::default().check(&node);
+
+    // The kept state goes through a snapshot.
+    node.run(["backup", &folder.path().join("backups").display().to_string()]).ok();
+    let node = node.kill_and_restart(&[]);
+    run(&node, "machine rollback m --state --yes").ok();
     model.send(&node, "c");
     model.check(&node);
     model.check(&node.kill_and_restart(&[]));

@@ -5,7 +5,7 @@
 // the number to start from, if there is any. Watchers see the sum under the key `sum`, whenever something is added or
 // taken back.
 //
-// A refusal must leave no trace in memory, and only we can see to that: what can be refused comes before what changes.
+// The host undoes a refusal, a crash and a query in memory. Only an upgrade needs the state to be saved and restored.
 
 #include "counter.h"
 #include "stream.h"

@@ -40,7 +40,7 @@ impl Resident for Counter {
         if let Some(ms) = hold_ms {
             counter::hold(change, step, ms)?;
         }
-        // Nothing was changed before this line: a refusal must leave no trace, and only we can see to that.
+        // The host would also undo a change that came before the refusal.
         self.become_sum(change, sum)
     }
 

@@ -20,7 +20,11 @@ pub fn has_row(table: Table, key: &[u8]) -> bool {
     table == Table::Head && key.starts_with(prefixes::IMAGE)
 }
 
-pub(super) fn write(memory: &mut dyn GuestMemory, module: Digest, sink: &mut RowSink) -> Result<(), Fault> {
+pub(in crate::machine) fn write(
+    memory: &mut dyn GuestMemory,
+    module: Digest,
+    sink: &mut RowSink,
+) -> Result<(), Fault> {
     sink(Table::Head, prefixes::IMAGE, &module.0)?;
     memory.write_image(&mut |key, part| sink(Table::Head, &[prefixes::IMAGE, key].concat(), part))
 }

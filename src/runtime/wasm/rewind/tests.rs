@@ -307,7 +307,7 @@ fn a_component_with_other_state_gets_fresh_instances() {
 
 #[test]
 fn a_component_that_is_composed_or_makes_its_own_handles_stays_as_it_is() {
-    let lifted = r#"(core module $m (func (export "f"))) (core instance $i (instantiate $m))
+    let lifted = r#"(core module $m (memory 1) (func (export "f"))) (core instance $i (instantiate $m))
         (func $f (canon lift (core func $i "f")))"#;
     let is_rewritten = |text: &str| {
         let component = wat::parse_str(format!("(component {text})")).unwrap();

@@ -173,7 +173,17 @@ fn an_image_keeps_its_bytes_in_every_release() {
 
     let image = image_of(&mut instance);
     let pages = Vec::from_iter(image[1..].iter().map(|(key, _)| hex::encode(key)));
-    assert_eq!(hex::encode(&image[0].1), "");
+    // 81 pages; five globals; the handles 2 and 3, and the free number 1.
+    let registers = [
+        "0a0151",
+        "120318c420",
+        "12041001180a",
+        "120c100218f1c1b5b8baa2e0b157",
+        "12081003188080c08504",
+        "120d10041880808080808080f8bf01",
+        "1a080a03000301120101",
+    ];
+    assert_eq!(hex::encode(&image[0].1), registers.concat());
     assert_eq!(pages, ["010000000000", "010000000001"]);
 }
 

@@ -496,7 +496,12 @@ impl Applier {
     /// Adds a batch that was written, but is not published yet, to the replica's recent past.
     fn record(&self, replica: &Replica, batch: (&[u8], &Batch), applied: &Applied, context: &NodeContext) {
         match self.executor {
-            Executor::Resident(_) => replica.recent.record_resident(applied),
+            Executor::Resident(_) => {
+                if batch.1.operations.iter().any(Operation::erases_user) {
+                    replica.recent_queries.clear();
+                }
+                replica.recent.record_resident(applied);
+            }
             Executor::Stored(_) if self.group == GroupId::CATALOG => {}
             // A fault has kept the state before this batch from being published.
             Executor::Stored(_) if replica.read_state.load().applied.index != self.applied_state.index => {

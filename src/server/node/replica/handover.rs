@@ -4,18 +4,21 @@
 //! it cannot, the other module may stand in for it, which needs the same result for every command since the
 //! last snapshot. Each answer says which of the two modules is at fault.
 
+use std::collections::BTreeMap;
 use std::io::Cursor;
 
 use bytes::Bytes;
 
 use super::context::NodeContext;
 use super::machine::{OpenMachine, QueryExecutor, ResidentQueries, halt_error};
+use super::recent_queries::{QueriedState, RecentQueries};
 use super::replay_source::ReplaySource;
 use super::snapshot_findings::{Finding, brief};
 use super::snapshot_trial::{self, Flaw, TrialError};
-use crate::error::Error;
+use crate::error::{Error, Fault};
 use crate::id::{Digest, Index};
-use crate::machine::batch::{AppliedState, Upgrade};
+use crate::machine::batch::{AppliedState, Batch, Upgrade};
+use crate::machine::failed_inputs::FailedInputs;
 use crate::machine::guest::{Components, Guest, Unready};
 use crate::machine::resident::image::Image;
 use crate::machine::resident::{
@@ -28,6 +31,7 @@ use crate::node::rpc::{HandoverAnswer, HandoverQuery, HandoverWay};
 /// One state of a machine, and the module that is to take it over.
 struct Trial<'a> {
     resident: &'a ResidentQueries,
+    queries: &'a RecentQueries,
     history: ReplaySource<'a>,
     applied: AppliedState,
     /// Puts the other module in place of the present one and its stand-ins.
@@ -44,6 +48,28 @@ struct Written {
     rows: MemoryView,
     state: Bytes,
     probes: Probes,
+}
+
+impl Written {
+    fn snapshot(&self) -> Saved {
+        let state = Box::new(Cursor::new(self.state.clone()));
+        Saved { head: self.applied, rows: self.rows.clone(), state, image: Image::default() }
+    }
+}
+
+/// No batch follows the snapshot.
+impl History for Written {
+    fn saved(&self) -> Result<Option<Saved>, Fault> {
+        Ok(Some(self.snapshot()))
+    }
+
+    fn batches(&self, _: Index, _: Index) -> Result<Vec<(Index, Batch)>, Fault> {
+        Ok(Vec::new())
+    }
+
+    fn settled(&self, _: Index) -> Result<BTreeMap<Index, FailedInputs>, Fault> {
+        Ok(BTreeMap::new())
+    }
 }
 
 impl OpenMachine {
@@ -68,6 +94,7 @@ impl OpenMachine {
         let upgrade = |argument| Upgrade { module: module.0.to_vec(), argument, ..Upgrade::default() };
         let trial = Trial {
             resident,
+            queries: &self.replica.recent_queries,
             history,
             applied,
             replacement: Replacement::new(module, replaced),
@@ -136,15 +163,17 @@ impl Trial<'_> {
         if judged(self.prove(&mut self.other(), written))?.is_err() {
             return Ok(false);
         }
-        let accepts =
-            |upgrade| self.other().accepts_upgrade(self.saved(written), upgrade).map_err(halt_error);
+        let accepts = |upgrade| self.other().accepts_upgrade(written.snapshot(), upgrade).map_err(halt_error);
         self.upgrade.clone().map_or(Ok(true), accepts)
     }
 
     fn try_upgrade(&self, written: &Written, trailer_bytes: u64) -> Result<HandoverAnswer, Error> {
-        match self.other().try_handover(self.saved(written), trailer_bytes) {
+        match self.other().try_handover(written.snapshot(), trailer_bytes) {
             Ok(loss) => {
-                let loss = loss.map(|loss| format!("in the other component, {loss}"));
+                let loss = match loss {
+                    Some(loss) => Some(format!("in the other component, {loss}")),
+                    None => self.compare_queries(written)?,
+                };
                 Ok(HandoverAnswer { loss, ..HandoverAnswer::default() })
             }
             Err(Halt::CannotRestore(why)) => {
@@ -152,6 +181,13 @@ impl Trial<'_> {
             }
             Err(halt) => Err(halt_error(halt)),
         }
+    }
+
+    /// Looks for state that the present module's `save` and `restore` lose in spite of their proof.
+    fn compare_queries(&self, written: &Written) -> Result<Option<String>, Error> {
+        let running = QueriedState { reader: self.resident.aside(), history: &self.history };
+        let restored = QueriedState { reader: self.resident.aside(), history: written };
+        self.queries.first_difference(&written.applied, running, restored).map_err(halt_error)
     }
 
     /// Rebuilds the state with the other module, which must then prove a snapshot of its own. `flaw` is that
@@ -199,12 +235,7 @@ impl Trial<'_> {
     }
 
     fn prove(&self, executor: &mut Resident, written: &Written) -> Result<RoundTrip, TrialError> {
-        snapshot_trial::prove(executor, self.saved(written), &written.probes)
-    }
-
-    fn saved(&self, written: &Written) -> Saved {
-        let state = Box::new(Cursor::new(written.state.clone()));
-        Saved { head: written.applied, rows: written.rows.clone(), state, image: Image::default() }
+        snapshot_trial::prove(executor, written.snapshot(), &written.probes)
     }
 }
 

@@ -405,7 +405,7 @@ impl ResidentQueries {
     }
 
     /// Creates another instance for a call that may take long, so that queries do not wait for it.
-    fn aside(&self) -> Reader {
+    pub(super) fn aside(&self) -> Reader {
         Reader::new(Box::new(self.components.clone()))
     }
 
@@ -514,6 +514,7 @@ impl ResidentQueries {
         request: (&str, &[u8]),
         live: Option<&RecordedQuery>,
     ) -> Result<QueryResponse, Error> {
+        replica.recent_queries.note(request);
         let history = ReplaySource::of(context, replica.group);
         let ask = |reader: &mut Reader| -> Result<(AppliedState, StateHash, Ending), Halt> {
             let read_state = live.map_or_else(|| replica.read_state(), |live| live.state.clone());

@@ -19,6 +19,7 @@
 //! - `replay_source`: what resident machines are rebuilt from; `recent`: the last batches and states
 //! - `replay_cost`: measures that work; `snapshot_trial`: proves their snapshots
 //! - `snapshot_findings`: what those proofs have found; `handover`: tries a change of their module
+//! - `recent_queries`: the queries with which that trial compares the saved state
 //! - `query_crashes`: the queries that crashed here; `table_versions`: finds rows that a module cannot read
 //! - `recovery`: finishes snapshot installs after a crash; `calls`: the output and the figures of calls
 //! - `read_set`, `read_tracker`: the reads of live queries; `long_functions`: queries that need more fuel
@@ -54,6 +55,7 @@ pub(in crate::node) mod read_set;
 pub(in crate::node) mod read_time;
 pub(in crate::node) mod read_tracker;
 pub(in crate::node) mod recent;
+mod recent_queries;
 pub(in crate::node) mod recovery;
 pub(in crate::node) mod registry;
 pub(in crate::node) mod replay_cost;
@@ -95,6 +97,7 @@ use crate::node::replica::raft_loop::Waiter;
 use crate::node::replica::read_time::ReadClock;
 use crate::node::replica::read_tracker::{TrackerSlot, Written};
 use crate::node::replica::recent::Window;
+use crate::node::replica::recent_queries::RecentQueries;
 use crate::node::replica::snapshot_findings::{SnapshotFindings, UNRESTORABLE};
 use crate::node::replica::workers::fairness::Pass;
 use crate::priority;
@@ -220,6 +223,8 @@ pub struct Replica {
     pub(in crate::node) outbox: OutboxSignal,
     pub(in crate::node) query_crashes: QueryCrashes,
     pub(in crate::node) snapshot_findings: SnapshotFindings,
+    /// The latest queries of a resident machine.
+    recent_queries: RecentQueries,
     pub(in crate::node) standing: Standing,
 }
 
@@ -227,7 +232,7 @@ thread_safe!(Replica: group, queue, taken, sweeps, heavy_until_ms, bytes_until_m
     read_state, applied, is_awaited, role, time, is_cut_off,
     applied_term, halted, left_leadership_ms, missing_module,
     backlog, exempt_until_ms, installs, forks, steps, recent, hub, tracker, usage, calls,
-    query_crashes, outbox, snapshot_findings, standing, busy, lookahead);
+    query_crashes, outbox, snapshot_findings, recent_queries, standing, busy, lookahead);
 
 /// Why a machine is not served here.
 #[derive(Clone)]
@@ -288,6 +293,7 @@ impl Replica {
             outbox: OutboxSignal::default(),
             query_crashes: QueryCrashes::default(),
             snapshot_findings: SnapshotFindings::default(),
+            recent_queries: RecentQueries::default(),
             standing: Standing::default(),
         }
     }
