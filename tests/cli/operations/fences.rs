@@ -54,6 +54,9 @@ fn a_promotion_beside_a_running_cluster_stops_it_first_and_loses_nothing() {
     restored.run(["apply", "sum", "1"]).failed(1, &FENCED);
     rivals.wait_serving("standby");
     rivals.assert_turns(&["first", "standby"]);
+
+    let forced = second.run(["cluster", "promote", "--accept-data-loss", "--json"]).json();
+    assert_has(&forced["warnings"].to_string(), &["another standby was promoted", "keep it stopped"]);
 }
 
 #[test]

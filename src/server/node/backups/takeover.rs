@@ -77,6 +77,14 @@ fn refusal(why: impl std::fmt::Display) -> Error {
     Error::FailedPrecondition(format!("the node is still a standby, because {why}"))
 }
 
+/// Names the other standby that holds the history of the reader's cluster, if there is one.
+fn promoted_rival(reader: &ArchiveReader, claims: &Claims, own: Claim) -> Option<String> {
+    let holder = claims.holder(claims.history_of(reader.cluster));
+    (holder.kind == ClaimKind::Promoted && holder.cluster != own.cluster).then(|| {
+        format!("another standby was promoted, and continues it as the cluster {:016x}", holder.cluster)
+    })
+}
+
 impl Backups {
     /// Applies the rest of the archive, and makes sure that the first cluster takes no more commands.
     pub(super) async fn take_history(
@@ -113,6 +121,10 @@ impl Backups {
             };
         }
 
+        takeover.warnings.extend(
+            promoted_rival(reader, &claims, claim)
+                .map(|rival| format!("{rival}. No fence stops that cluster, so keep it stopped")),
+        );
         takeover.is_fenced = true;
         match self.await_stop(reader, claim, &mut takeover).await.and_then(|()| following.check_restored()) {
             Ok(()) => Ok(takeover),
@@ -150,14 +162,10 @@ impl Backups {
         let history = claims.history_of(reader.cluster);
         let claim = claims.next(history, self.peers.cluster(), ClaimKind::Promoted);
 
-        let holder = claims.holder(history);
-        if holder.kind == ClaimKind::Promoted && holder.cluster != claim.cluster && !overrules {
-            return Err(Error::FailedPrecondition(format!(
-                "another standby was promoted, and continues it as the cluster {:016x}",
-                holder.cluster
-            )));
+        match promoted_rival(reader, &claims, claim) {
+            Some(rival) if !overrules => Err(Error::FailedPrecondition(rival)),
+            _ => Ok((claim, claims)),
         }
-        Ok((claim, claims))
     }
 
     /// Waits until the fenced cluster has stopped, and the standby has all that it has archived.
