@@ -254,7 +254,12 @@ def measure_snapshots(program: str) -> None:
         print(f"    latency: median {median:.1f} ms, 99.9 % {tail:.1f} ms, longest {max(latencies):,.1f} ms")
 
 
-PARTS = {"calls": measure_calls, "crash": measure_crashes, "memory": measure_memory, "snapshots": measure_snapshots}
+PARTS = {
+    "calls": measure_calls,
+    "crash": measure_crashes,
+    "memory": measure_memory,
+    "snapshots": measure_snapshots,
+}
 
 if __name__ == "__main__":
     if len(sys.argv) < 2 or not set(sys.argv[2:]) <= set(PARTS):

@@ -172,7 +172,7 @@ async fn warn_of_freed_memory(client: &Client, named: &[String]) -> anyhow::Resu
         if world == World::Resident && (named.is_empty() || named.contains(&name)) {
             output::notice(format_args!(
                 "warning: the freed memory of {name} may have the user's data: `statehouse machine upgrade \
-                 {name} --module {module}` keeps only what the machine saves"
+                 {name} --module {module} --keep 0` keeps only what the machine saves"
             ));
         }
     }

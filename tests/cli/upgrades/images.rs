@@ -7,6 +7,7 @@ use super::snapshots::{SETTINGS, WAIT, snapshots};
 use crate::harness::cluster::{ThreeNodes, wait_for_replicas};
 use crate::harness::process::{Node, assert_has, directory, write_file};
 use crate::text::{guest_text, resident};
+use crate::users::{add, enable, run_as};
 
 /// Writes a guest whose `save` forgets all, and whose every call changes a global and the memory. Then the
 /// command `refuse` refuses, `trap` traps, and `grow` takes 16 MiB. It refuses an upgrade with an argument. A
@@ -171,6 +172,22 @@ fn an_upgrade_names_a_query_whose_state_save_forgets_and_a_rollback_returns_that
     model.send(&node, "c");
     model.check(&node);
     model.check(&node.kill_and_restart(&[]));
+}
+
+#[test]
+fn without_the_right_to_query_a_refused_upgrade_shows_no_data() {
+    let (node, mut model) = start();
+    model.send(&node, "a b");
+    let folder = directory();
+    let module = node.run(["module", "push", &other_module(folder.path())]).ok().to_owned();
+    let root = enable(&node);
+    let as_user = |token: &str, line: &str| run_as(&node, token, &Vec::from_iter(line.split(' ')));
+    as_user(&root, "query m state").ok();
+    let ann = add(&node, &root, "ann", &[&["manage", "--machine", "m"]]);
+
+    let done = as_user(&ann, &format!("machine upgrade m --module {module}"));
+    done.failed(1, &["a recent query has another answer", "--accept-data-loss"]);
+    assert!(!done.stderr.contains(&model.answer()), "{done:?}");
 }
 
 #[test]

@@ -40,6 +40,8 @@ struct Trial<'a> {
     saved_index: Index,
     /// `None` for a rollback, which has no input.
     upgrade: Option<Upgrade>,
+    /// Whether the caller may read the machine's data.
+    shows_data: bool,
 }
 
 /// A snapshot in memory, where an upgrade has it too.
@@ -100,6 +102,7 @@ impl OpenMachine {
             replacement: Replacement::new(module, replaced),
             saved_index: context.snapshots.latest(self.replica.group)?.unwrap_or_default(),
             upgrade: query.argument.clone().map(upgrade),
+            shows_data: query.shows_data,
         };
         let known = match self.replica.snapshot_findings.about(present) {
             Some(Finding::Failure(why) | Finding::Unrestorable(why)) => Some(why),
@@ -172,7 +175,9 @@ impl Trial<'_> {
             Ok(loss) => {
                 let loss = match loss {
                     Some(loss) => Some(format!("in the other component, {loss}")),
-                    None => self.compare_queries(written)?,
+                    None if self.upgrade.is_some() => self.compare_queries(written)?,
+                    // A rollback leaves a module that has failed, so its answers decide nothing.
+                    None => None,
                 };
                 Ok(HandoverAnswer { loss, ..HandoverAnswer::default() })
             }
@@ -187,7 +192,9 @@ impl Trial<'_> {
     fn compare_queries(&self, written: &Written) -> Result<Option<String>, Error> {
         let running = QueriedState { reader: self.resident.aside(), history: &self.history };
         let restored = QueriedState { reader: self.resident.aside(), history: written };
-        self.queries.first_difference(&written.applied, running, restored).map_err(halt_error)
+        self.queries
+            .first_difference(&written.applied, running, restored, self.shows_data)
+            .map_err(halt_error)
     }
 
     /// Rebuilds the state with the other module, which must then prove a snapshot of its own. `flaw` is that

@@ -14,6 +14,9 @@ const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// The length up to which a message shows a request or an answer.
 const SHOWN_BYTES_MAX: usize = 200;
 
+const CRASH: &str = "a crash";
+const AFTER_RESTORE: &str = "after the present component's own `save` and `restore`";
+
 /// A user, whose name may be empty, and a request.
 type Query = (String, Bytes);
 
@@ -28,10 +31,11 @@ pub struct QueriedState<'a> {
 
 impl RecentQueries {
     pub fn note(&self, (user, request): (&str, &[u8])) {
-        let mut queries = self.0.lock();
-        if request.len() > REQUEST_BYTES_MAX || queries.iter().any(|it| it.0 == user && it.1 == request) {
+        if request.len() > REQUEST_BYTES_MAX {
             return;
         }
+        let mut queries = self.0.lock();
+        queries.retain(|it| it.0 != user || it.1 != request);
         if queries.len() == QUERIES_MAX {
             // The first bytes name the function in most encodings. A frequent one must not displace the rest.
             let alike = queries.iter().position(|(_, kept)| kept.get(..4) == request.get(..4));
@@ -45,22 +49,28 @@ impl RecentQueries {
     }
 
     /// Describes the first query that has another answer in the `restored` state than in the `running` one.
+    /// It quotes the query and the answers only if it `shows_data`.
     pub fn first_difference(
         &self,
         applied: &AppliedState,
         mut running: QueriedState,
         mut restored: QueriedState,
+        shows_data: bool,
     ) -> Result<Option<String>, Halt> {
         let queries = self.0.lock().clone();
         for query in &queries {
-            let Some(expected) = running.answer(applied, query)? else { continue };
+            let expected = running.answer(applied, query)?.filter(|answer| answer != CRASH);
+            let Some(expected) = expected else { continue };
             let Some(found) = restored.answer(applied, query)? else { continue };
             // A query may draw random numbers.
             if found != expected && running.answer(applied, query)?.as_ref() == Some(&expected) {
+                if !shows_data {
+                    return Ok(Some(format!("a recent query has another answer {AFTER_RESTORE}")));
+                }
                 let same = expected.iter().zip(&found).take_while(|(one, other)| one == other).count();
                 let start = same.saturating_sub(SHOWN_BYTES_MAX / 2);
                 return Ok(Some(format!(
-                    "the query {} answers {}, but {} after the present component's own `save` and `restore`",
+                    "the query {} answers {}, but {} {AFTER_RESTORE}",
                     shown(&query.1, 0),
                     shown(&expected, start),
                     shown(&found, start)
@@ -79,7 +89,7 @@ impl QueriedState<'_> {
         Ok(match ending {
             Ending::Answer(answer) => Some(answer),
             Ending::Refused(refusal) => Some(format!("refusal {}: {}", refusal.code, refusal.message).into()),
-            Ending::Trapped(_) => Some("a crash".into()),
+            Ending::Trapped(_) => Some(CRASH.into()),
             Ending::Exhausted(_) => None,
             Ending::Fault(fault) => return Err(fault.into()),
         })

@@ -58,6 +58,9 @@ pub struct HandoverQuery {
     /// Only find the `state_hash` that the module reaches at this index as a stand-in.
     #[prost(uint64, optional, tag = "4")]
     pub state_at: Option<u64>,
+    /// Whether the answer may quote the machine's data.
+    #[prost(bool, tag = "5")]
+    pub shows_data: bool,
 }
 
 impl HandoverQuery {

@@ -55,6 +55,7 @@ impl Versions {
         };
         let query = HandoverQuery {
             argument: Some(argument),
+            shows_data: !options.hides_rows,
             ..HandoverQuery::new(module, HandoverWay::StandInFirst)
         };
         let (asked, answer) = self.try_handover(machine, query).await?;
