@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,6 +33,15 @@ struct Member {
     node: Option<Node>,
 }
 
+/// An address of a node's own, so that no other socket takes its port while it is stopped. Only Linux has
+/// more loopback addresses than one.
+fn own_address() -> String {
+    static NODES: AtomicU32 = AtomicU32::new(0);
+    let host =
+        format!("127.251.{}.{}", std::process::id() % 250, 1 + NODES.fetch_add(1, Ordering::Relaxed) % 250);
+    format!("{}:0", if cfg!(target_os = "linux") { &host } else { "127.0.0.1" })
+}
+
 impl Cluster {
     pub async fn of(nodes: usize) -> Cluster {
         Cluster::with(nodes, |_| {}).await
@@ -51,7 +61,7 @@ impl Cluster {
     pub async fn join(&mut self) {
         let name = format!("n{}", self.members.len() + 1);
         let directory = tempfile::tempdir().unwrap();
-        let node = Node::open(self.config(&directory, &name, "127.0.0.1:0")).await.unwrap();
+        let node = Node::open(self.config(&directory, &name, &own_address())).await.unwrap();
         let peer_address = node.peer_address().unwrap();
         self.members.push(Member { directory, name, peer_address, node: Some(node) });
     }
