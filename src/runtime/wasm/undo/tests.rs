@@ -184,7 +184,7 @@ fn an_image_keeps_its_bytes_in_every_release() {
         "1a080a03000301120101",
     ];
     assert_eq!(hex::encode(&image[0].1), registers.concat());
-    assert_eq!(pages, ["010000000000", "010000000001"]);
+    assert_eq!(pages, ["010000000000", "010000000001", "010000000041"]);
 }
 
 #[test]
