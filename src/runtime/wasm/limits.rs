@@ -217,7 +217,7 @@ impl ResourceLimiter for Limiter {
         if total > self.memory_bytes_max && !(self.heap_factor.is_some() && is_over_type) {
             self.denied = true;
             self.was_full = true;
-            wasmtime::ensure!(!self.heap_factor.is_some(), "the memory is full");
+            wasmtime::ensure!(self.heap_factor.is_none(), "the memory is full");
             return Ok(false);
         }
         if is_over_type {
