@@ -160,7 +160,8 @@ fn an_upgrade_names_a_query_whose_state_save_forgets_and_a_rollback_returns_that
     let answers = format!(r#"the query "state" answers "{}", but "aaaaaaaa""#, model.answer());
     let upgrade = format!("machine upgrade m --module {module}");
     run(&node, &upgrade).failed(1, &[&answers, "--accept-data-loss"]);
-    run(&node, &format!("machine rehearse m --module {module}")).failed(1, &[]);
+    let rehearsed = run(&node, &format!("machine rehearse m --module {module}"));
+    assert!(rehearsed.code == 1 && rehearsed.text().contains("has another answer"), "{rehearsed:?}");
     model.check(&node);
     run(&node, &format!("{upgrade} --accept-data-loss")).ok();
     Model::default().check(&node);
@@ -206,10 +207,10 @@ fn a_full_memory_is_announced_explained_and_raised() {
     assert_has(run(&node, "machine show m").ok(), &["32.12 MiB taken, 40.00 MiB at most"]);
     run(&node, "apply m grow").failed(1, &["more memory than the 41943040 bytes", "memory_bytes="]);
 
-    run(&node, "machine set m memory_bytes=32MiB").failed(2, &["can only raise the 41943040 bytes"]);
-    run(&node, "machine set m memory_bytes=5GiB").failed(2, &["4294967296"]);
+    run(&node, "machine set m memory_bytes=32MiB").failed(1, &["can only raise the 41943040 bytes"]);
+    run(&node, "machine set m memory_bytes=5GiB").failed(2, &["4GiB"]);
     run(&node, "machine set m memory_bytes=80MiB").ok();
-    run(&node, "machine set m memory_bytes=default").failed(2, &["must stay at least 83886080"]);
+    run(&node, "machine set m memory_bytes=default").failed(1, &["must stay at least 83886080"]);
     model.send(&node, "grow refuse trap");
     assert!(!run(&node, "doctor").text().contains("of memory"));
 
